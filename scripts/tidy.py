@@ -3,7 +3,7 @@
 
 usage: scripts/tidy.py [ROOT]
 
-* A function has at most 70 lines.
+* A function has at most 70 lines, except in the wiring, which reads best as one linear constructor.
 * No new name of a module, class, function or variable contains a word from scripts/retired_words.py.
 * No module is named utils, manager, helper, misc or common.
 * The name in `invariant(condition, "R1", ...)` is a literal and has a row in docs/internals/invariants.md.
@@ -29,6 +29,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from scripts.retired_words import RELEASED, retired_word
 
 FUNCTION_LINES_MAX = 70
+WIRING_DIRECTORY = "dwd/daemon/wiring/"
 BANNED_WORDS = frozenset({"utils", "util", "manager", "helper", "helpers", "misc", "common"})
 EXEMPT_NAME = "mount_helper"  # the term that mount(8) uses
 BANNED_MARKS = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b")
@@ -81,6 +82,8 @@ class Source:
 
 def check_length(source: Source) -> Iterator[Finding]:
     """Report functions that exceed the length limit."""
+    if source.path.startswith(WIRING_DIRECTORY):
+        return
     for node in ast.walk(source.tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             lines = (node.end_lineno or node.lineno) - node.lineno + 1

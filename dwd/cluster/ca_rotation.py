@@ -57,7 +57,7 @@ class CaRotator:
     metadata: Metadata
     listening: ClusterListener
     request: CallPeer  # sends a request to another node
-    unaware: Callable[[], Iterable[str]] = tuple  # regions that do not know all trusted CAs
+    unaware: Callable[[], Iterable[str]]  # regions that do not know all trusted CAs
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
     _blockers: Sequence[RotationBlocker] = attrs.field(default=(), init=False)

@@ -21,7 +21,7 @@ from dwd.codec.node_settings import NodeSettings
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.cluster import Labels, NodeAdminState, check_node_name, parse_address
-from dwd.model.cluster_version import BASELINE, check_supported
+from dwd.model.cluster_version import check_supported
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -35,7 +35,7 @@ from dwd.model.errors import (
     WrongKey,
 )
 from dwd.model.ids import LogIndex, NodeId
-from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
+from dwd.model.tiers import PlacementSettings
 from dwd.model.units import NS_PER_S
 from dwd.ports import WallClock
 from dwd.statemachine.cluster.ca import is_rotating
@@ -66,10 +66,10 @@ class Cluster:
     metadata: Metadata
     clock: WallClock
     listening: ClusterListener
-    choices: PlacementSettings = NOTHING_CHOSEN
-    prepared: Callable[[], int] = lambda: BASELINE  # the version that this node is prepared for; it may be ahead
-    buckets: Buckets | None = None
-    wrapped_key: Callable[[], WrappedKey | None] = lambda: None
+    choices: PlacementSettings
+    prepared: Callable[[], int]  # the version that this node is prepared for; it may be ahead
+    buckets: Buckets
+    wrapped_key: Callable[[], WrappedKey | None]
     lives: TokenExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -204,7 +204,7 @@ class Cluster:
 
     def _with_storage(self, accepted: JoinAccepted, key: WrappedKey | None) -> JoinAccepted:
         """Add the volume's bucket, encryption and compression to a reply, if it uses them."""
-        if self.buckets is not None and (bucket := self.buckets.present) is not None:
+        if (bucket := self.buckets.present) is not None:
             url, in_service = self.buckets.url(bucket.id), bucket.admin_state.takes_new
             accepted = BucketJoinAccepted(**msgspec.structs.asdict(accepted), bucket=url, in_service=in_service)
         if key is None and not self.identity.compresses:

@@ -63,7 +63,7 @@ class Membership:
         before_growing: Callable[[], Awaitable[None]],
         lead_in: Area = EVERYWHERE,
         *,
-        placement: Callable[[], frozenset[NodeId] | None] = lambda: None,
+        placement: Callable[[], frozenset[NodeId] | None],
     ) -> None:
         """Initialize the task.
 

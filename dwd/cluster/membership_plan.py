@@ -32,7 +32,9 @@ class MemberView:
     lag: Callable[[NodeId], int | None]
     answers: Callable[[NodeId], bool]  # whether a member currently responds
     is_linked: Callable[[NodeId], bool]  # whether a node, member or not, is connected
-    has_caught_up: Callable[[NodeId], bool] = lambda _: True  # whether a member has an entry of the current term
+    has_caught_up: Callable[[NodeId], bool] = attrs.field(
+        kw_only=True
+    )  # whether a member has an entry of the current term
     lost: frozenset[NodeId] = frozenset()  # see `dwd.cluster.availability`
     steady: frozenset[NodeId] = frozenset()
 
@@ -44,7 +46,7 @@ def seen_from(group: RaftGroup, reachability: PeerReachability) -> MemberView:
         group.lag,
         lambda id_: group.silence_s(id_) <= SILENCE_S_MAX,
         reachability.is_connected,
-        group.has_caught_up,
+        has_caught_up=group.has_caught_up,
     )
 
 

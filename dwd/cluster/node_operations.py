@@ -78,10 +78,15 @@ class NodeOperations:
     snapshots: ReadViews
     bad_shards: Callable[[], BadShards]
     membership: Membership
-    wake_mover: Callable[[], None]
+    wake_rebalancer: Callable[[], None]
     redial: Callable[[NodeId], Awaitable[None]]
-    others: OtherGroups = attrs.field(factory=OtherGroups)
+    _other_groups: Callable[[], OtherGroups]
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    @property
+    def others(self) -> OtherGroups:
+        """The other groups, whose data the safety checks must also cover."""
+        return self._other_groups()
 
     @property
     def _quorum(self) -> QuorumCheck:
@@ -221,7 +226,7 @@ class NodeOperations:
     async def _commit_and_wake(self) -> None:
         await self.metadata.barrier()
         self.membership.wake()
-        self.wake_mover()
+        self.wake_rebalancer()
 
     # ---- remove ----
 

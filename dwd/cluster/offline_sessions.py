@@ -33,7 +33,7 @@ class OfflineSessions:
         node: NodeId,
         metadata: Metadata,
         silence_s: Callable[[NodeId], float],
-        is_replica: Callable[[NodeId], bool] = lambda _: True,
+        is_replica: Callable[[NodeId], bool],
     ) -> None:
         self._is_replica = is_replica
         self._node = node

@@ -55,12 +55,19 @@ class AccessRules(msgspec.Struct, frozen=True, kw_only=True):
 class Users:
     """The users of this cluster. Coroutines read the current state, and raise Unreachable without a leader."""
 
-    def __init__(self, metadata: Metadata, clock: WallClock) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        clock: WallClock,
+        *,
+        check_lifetime: Callable[[int | None], None],
+        access_rules: Callable[[], AccessRules],
+    ) -> None:
         self._metadata = metadata
         self._clock = clock
         self._documents = UserStore(metadata, clock)
-        self.check_lifetime: Callable[[int | None], None] = lambda _: None  # of a new credential; raises Refusal
-        self.access_rules: Callable[[], AccessRules] = AccessRules
+        self.check_lifetime: Final = check_lifetime  # of a new credential; raises Refusal
+        self.access_rules: Final = access_rules
 
     def now(self) -> float:
         """Return the time against which expiry is checked."""
@@ -228,6 +235,10 @@ class Users:
         """Return the user who has a credential in this node's state."""
         found = self.find(access_key)
         return None if found is None else self._documents.get(access_token.user_key(found[0].name))
+
+    def name_of(self, access_key: str) -> str:
+        """Return the name of the user who has a credential in this node's state, or an empty string."""
+        return found[0].name if (found := self.find(access_key)) else ""
 
     def confined_to(self, directory: int) -> list[str]:
         """Return the names of the users whose scope the quota of a directory bounds."""

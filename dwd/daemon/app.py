@@ -17,7 +17,7 @@ from dwd.daemon.config import NOWHERE, ServeOptions
 from dwd.daemon.local_sockets import LocalSockets
 from dwd.daemon.node import open_node
 from dwd.daemon.ownership import Ownership
-from dwd.daemon.wiring.services import Node
+from dwd.daemon.wiring.node import Node
 from dwd.model.cluster import Address, parse_address
 from dwd.model.errors import BadConfig, DwError, NotPermitted, first_error
 from dwd.monitoring.readiness import unready
@@ -126,9 +126,7 @@ async def _serve(options: ServeOptions) -> None:
         if is_new and node.mount_services.metadata.epoch == 1:
             _log.info("created a new, empty volume in %s", options.data)
         _tune_collector()
-        stop = trio.Event()
-        node.admin.on_stop.append(stop.set)
-        node.admin.on_use.append(node.dormancy.wake)
+        stop = node.admin.stop_requested
         # Install the signal handlers before opening the sockets, so a client that sees the daemon running can stop it
         # cleanly.
         signals = stack.enter_context(trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT))
@@ -143,8 +141,8 @@ async def _serve(options: ServeOptions) -> None:
             stall_timeout=StallTimeout(node.peering.stalled),
             role_of=node.admin.users.role_of,
             rejections=node.admin.rejections,
-            observers=[feature.observer for feature in node.features if feature.observer is not None],
-            guards=[feature.guard for feature in node.features if feature.guard is not None],
+            observers=node.observers,
+            guards=node.guards,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -260,8 +258,7 @@ def _tls_handshake(node: Node, options: ServeOptions) -> TlsHandshake:
 def _dashboard(node: Node, options: ServeOptions) -> WebUi:
     name = f"dwfs-{node.identity.volume.hex()[:8]}-{node.identity.node}"
     command = next(command for command in node.commands() if command.definition is USAGE)
-    guards = [feature.guard for feature in node.features if feature.guard is not None]
-    usage = UsageView(command.perform, {"uid:0", f"uid:{os.geteuid()}"}, guards, node.audit.record)
+    usage = UsageView(command.perform, {"uid:0", f"uid:{os.geteuid()}"}, node.guards, node.audit.record)
 
     def report(since: float) -> OverviewReport:
         node.dormancy.keep_awake()

@@ -16,10 +16,9 @@ import trio
 from dwd.codec.buffer_pool import keep_freed_memory
 from dwd.codec.frame import FrameReader
 from dwd.daemon.app import YOUNG_OBJECTS_MAX, give_back_memory
-from dwd.daemon.group_node import configure, open_group
-from dwd.daemon.wiring.mount_audit import RootRecorder
-from dwd.daemon.wiring.partition_access import RootDirectories
-from dwd.daemon.wiring.services import Node
+from dwd.daemon.group_node import open_group
+from dwd.daemon.wiring.group import GroupConfiguration
+from dwd.daemon.wiring.node import Node
 from dwd.model.errors import DwError, VolumeMismatch, first_error
 from dwd.partitions.supervisor import REFUSED_STATUS
 from dwd.servers.admin.server import AdminGateway
@@ -67,13 +66,11 @@ async def _serve() -> None:
     start = msgspec.msgpack.decode(first, type=GroupStart)
     start_logging("json" if start.options.log_format == "json" else "console")
     prefix_messages(f"group {start.identity.group}: ")
-    async with open_group(start) as node, AsyncExitStack() as stack:
+    configuration = GroupConfiguration(start.settings)
+    async with open_group(start, configuration) as node, AsyncExitStack() as stack:
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS_MAX)
         directory = Path(os.fsdecode(start.directory))
-        auditing = node.mount_services.auditing
-        auditing.policy, auditing.record = start.settings.audit, RootRecorder(directory).record
-        node.mount_services.partitions.is_open = RootDirectories(directory).is_open
         control = await stack.enter_async_context(open_listener(directory, GROUP_SOCKETS[Purpose.GROUP_CONTROL]))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.run)
@@ -81,8 +78,7 @@ async def _serve() -> None:
             nursery.start_soon(_serve_clients, node, directory)
             nursery.start_soon(give_back_memory)
             async for body in messages:
-                configure(node, settings := msgspec.msgpack.decode(body, type=GroupSettings))
-                auditing.set_policy(settings.audit)
+                configuration.adopt(node, msgspec.msgpack.decode(body, type=GroupSettings))
             await node.stopping()
             await node.step_down()
             nursery.cancel_scope.cancel()
@@ -98,6 +94,8 @@ async def _serve_clients(node: Node, directory: Path) -> None:
         audit=lambda _: None,
         wall_clock_ns=SystemClock().now_ns,
         stall_timeout=StallTimeout(node.peering.stalled),
+        observers=node.observers,
+        guards=node.guards,
     )
     listen = partial(open_listener, directory)
     async with (

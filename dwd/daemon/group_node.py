@@ -4,6 +4,7 @@ import os
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,9 @@ from dwd.daemon.config import ServeOptions
 from dwd.daemon.create_volume import open_bricks
 from dwd.daemon.node import build_node, running
 from dwd.daemon.unlocking import use_key
-from dwd.daemon.wiring.services import Node
+from dwd.daemon.wiring import group
+from dwd.daemon.wiring.group import GroupConfiguration
+from dwd.daemon.wiring.node import Node
 from dwd.model.errors import CorruptStore, StoreFailed, VolumeMismatch
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.partition_ids import first_index
@@ -32,13 +35,13 @@ from dwd.storage.metastore.loader import open_metadata
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import open_wal
 from dwd.system.host.data_dir import DataDirectory
-from dwd.wire.group_messages import GroupSettings, GroupStart
+from dwd.wire.group_messages import GroupStart
 
 _ROOT_MODE: Final = 0o755
 
 
 @asynccontextmanager
-async def open_group(start: GroupStart) -> AsyncIterator[Node]:
+async def open_group(start: GroupStart, configuration: GroupConfiguration) -> AsyncIterator[Node]:
     """Open a replica, creating it if this node has none. Raises Refusal, Fault."""
     identity, data = start.identity, Path(os.fsdecode(start.directory))
     options = ServeOptions(data, existing=True, strict=False, **asdict(start.options))
@@ -55,17 +58,13 @@ async def open_group(start: GroupStart) -> AsyncIterator[Node]:
         opened = stack.enter_context(open_metadata(data_dir, found, options.metadata_mirrors))
         if found.held != identity:
             opened.mirrors.identity_changed(identity)
-        node = await build_node(data_dir, identity, bricks, opened, options, None)
+        node = await build_node(
+            data_dir, identity, bricks, opened, options, None, partial(group.connect, configuration=configuration)
+        )
         stack.callback(node.bricks.close)
-        configure(node, start.settings)
+        configuration.adopt(node, start.settings)
         async with running(node):
             yield node
-
-
-def configure(node: Node, settings: GroupSettings) -> None:
-    """Adopt the settings that the node's daemon has sent."""
-    node.peering.configure_group(settings)
-    node.admin.throttle.budget, node.admin.throttle.sharers = settings.budget, lambda: settings.sharers
 
 
 def _link_certificates(data: Path) -> None:

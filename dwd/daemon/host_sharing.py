@@ -8,17 +8,21 @@ from typing import Final
 import msgspec
 import trio
 
-from dwd.daemon.config import NOWHERE
-from dwd.daemon.feature import FeatureContext
+from dwd.daemon.config import NOWHERE, ServeOptions
 from dwd.daemon.ownership import Ownership
+from dwd.daemon.peering import Peering
 from dwd.daemon.standby_roster import StandbyRoster
 from dwd.model import cluster_version
 from dwd.model.cluster import parse_address
 from dwd.model.errors import DwError, NoSpace, StoreFailed
+from dwd.monitoring.rejections import Rejections
+from dwd.servers.mount.services import MountServices
 from dwd.servers.peer.hosts import HostServer
 from dwd.statemachine.schema.commands import CloseSession
+from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.metadata.documents import Documents
-from dwd.system.host.data_dir import ADMIN_SOCKET
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import ADMIN_SOCKET, DataDirectory
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.free_port import free_address
 from dwd.system.net.group_sockets import connect_local
@@ -49,19 +53,33 @@ class _Shared(msgspec.Struct, frozen=True):
 class HostSharing:
     """The service of one owner."""
 
-    def __init__(self, context: FeatureContext, ownership: Ownership) -> None:
-        self._context, self._ownership, self._mounts = context, ownership, context.files.mounts
-        self._documents = Documents(context.metadata, "shared volumes", _Shared, 1)
-        self._ca = TransientCa(context.locations.identity.volume, SystemClock())
+    def __init__(  # noqa: PLR0913, PLR0917 - one parameter per service
+        self,
+        data_dir: DataDirectory,
+        locations: BrickLocations,
+        options: ServeOptions,
+        peering: Peering,
+        metadata: Metadata,
+        files: MountServices,
+        rejections: Rejections,
+        standbys: list[str],
+        ownership: Ownership,
+    ) -> None:
+        self._options = options
+        self._metadata = metadata
+        self._files = files
+        self._ownership, self._mounts = ownership, files.mounts
+        self._documents = Documents(metadata, "shared volumes", _Shared, 1)
+        self._ca = TransientCa(locations.identity.volume, SystemClock())
         self._server = HostServer(
-            context.files,
-            context.peering.mount_server,
-            context.admin.rejections,
-            lambda: connect_local(context.data_dir.path / ADMIN_SOCKET, "the owner"),
+            files,
+            peering.mount_server,
+            rejections,
+            lambda: connect_local(data_dir.path / ADMIN_SOCKET, "the owner"),
             ownership.secret,
             self._share,
             lambda status: self._roster.record(status, trio.current_time()),
-            context.standbys,
+            standbys,
         )
         self._address = self._problem = ""
         self._roster = StandbyRoster((), "", 0)
@@ -70,7 +88,7 @@ class HostSharing:
 
     async def begin(self) -> None:
         """Decide which sessions continue, before anything is served."""
-        metadata, is_takeover = self._context.metadata, self._ownership.is_takeover
+        metadata, is_takeover = self._metadata, self._ownership.is_takeover
         if (shared := self._documents.get(_NAME)) is not None:
             self._roster = StandbyRoster(shared.daemons, self._ownership.owner(), trio.current_time())
             self._roster.record(self._status, trio.current_time())
@@ -82,7 +100,7 @@ class HostSharing:
 
     async def _share(self) -> None:
         if self._documents.get(_NAME) is None:
-            version = self._context.metadata.state.version
+            version = self._metadata.state.version
             cluster_version.require(version, cluster_version.MANY_HOSTS, "mounts on other hosts")
             await self._mounts.share_with_standbys()
             await self._documents.update(_NAME, lambda shared: shared or _Shared())
@@ -93,7 +111,7 @@ class HostSharing:
             return False
         if self._server.standbys and (now := trio.current_time()) > self._next_handover:
             try:
-                self._context.files.space.check_metadata()
+                self._files.space.check_metadata()
             except (NoSpace, StoreFailed) as error:
                 if self._roster.ready(now) - {self._ownership.daemon}:
                     _log.warning("leaving the volume to a standby: %s", error)
@@ -134,7 +152,7 @@ class HostSharing:
         await trio.sleep(_RETRY_S)
 
     async def _listen(self) -> None:
-        options, own_host = self._context.options, self._ownership.own_host
+        options, own_host = self._options, self._ownership.own_host
         if options.listen == NOWHERE:
             await trio.sleep_forever()
         address = parse_address(options.listen or free_address(None, own_host))

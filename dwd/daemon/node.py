@@ -5,7 +5,7 @@ open_node() builds the components in dependency order and tears them down on exi
 
 import logging
 import secrets
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 
@@ -24,7 +24,10 @@ from dwd.daemon.recovery.bucket_guard import BucketGuard
 from dwd.daemon.recovery.stale_metadata import check_unclaimed, outdated
 from dwd.daemon.recovery.unfinished import check_finished
 from dwd.daemon.unlocking import check_compression, unlock
-from dwd.daemon.wiring.services import Node, NodeResources, connect
+from dwd.daemon.wiring import root
+from dwd.daemon.wiring.hooks import Hooks
+from dwd.daemon.wiring.node import Node
+from dwd.daemon.wiring.resources import NodeResources
 from dwd.model.cluster import FIRST_NODE
 from dwd.model.errors import BadConfig, CorruptStore
 from dwd.model.ids import BrickId, LogIndex
@@ -113,7 +116,9 @@ async def _open_volume(
         if found.held != identity:
             opened.mirrors.identity_changed(identity)
         made = msgspec.structs.replace(identity, made=True)
-        node = await build_node(data_dir, made, bricks, opened, options, ownership)
+        node = await build_node(
+            data_dir, made, bricks, opened, options, ownership, partial(root.connect, ownership=ownership)
+        )
         stack.callback(node.bricks.close)
         if found.held not in {None, identity}:
             node.mounts.notices.append(
@@ -193,13 +198,14 @@ def _raft_group(identity: VolumeIdentity, peering: Peering, options: ServeOption
     )
 
 
-async def build_node(
+async def build_node(  # noqa: PLR0913, PLR0917 - connects the components
     data_dir: DataDirectory,
     identity: VolumeIdentity,
     local_bricks: Mapping[BrickId, BrickDirectory],
     opened: OpenMetadata,
     options: ServeOptions,
     ownership: Ownership | None,
+    connect: Callable[[NodeResources, Hooks], Node],
 ) -> Node:
     """Replay the log onto the state store and connect the services."""
     store, recovery, policy = opened.store, opened.recovery, options.policy
@@ -221,8 +227,10 @@ async def build_node(
         version=version,
     )
     wal = opened.wal if ownership is None else ownership.wrap(opened.wal, identity)
-    consensus = Consensus(raft, recovery.positions, wal, store, state, replicas)
-    consensus.hashes.mark = partial(mark_diverged, data_dir.path)
+    hooks, mark = Hooks(), partial(mark_diverged, data_dir.path)
+    consensus = Consensus(
+        raft, recovery.positions, wal, store, state, replicas, log_needed_from=hooks.log_needed_from, mark_diverged=mark
+    )
     bucket_guard = BucketGuard(data_dir.path, identity, consensus, state, ownership)
     if consensus.alone:  # before anything is logged, or repeated starts would catch up
         check_unclaimed(brick_paths, identity)
@@ -244,14 +252,11 @@ async def build_node(
         options=options,
         peering=peering,
         consensus=consensus,
-        measure_s=options.measure_s,
+        state=state,
         tracing=Tracing(SystemClock(), options.tracing, f"{identity.volume.hex()[:8]}-{identity.node}"),
-        lag_target=options.lag_target,
-        lead_in=options.lead_in,
         bucket_guard=bucket_guard,
-        ownership=ownership,
     )
-    node = connect(resources, state)
+    node = connect(resources, hooks)
     if options.strict and options.bucket is not None and state.exists:
         node.node_startup.check_bucket(options.bucket)
     if consensus.alone:

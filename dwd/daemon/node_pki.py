@@ -37,8 +37,8 @@ class NodePki:
     _brick_pools: Callable[[], Iterable[BrickConnectionPool]]
     _leader: Callable[[], NodeId]
     _renew: Callable[[], Awaitable[None]]  # renews this node's certificate from the signing CA
+    _are_groups_current: Callable[[], Awaitable[bool]]  # `are_links_current` of the group processes
     gateway: PeerGateway | None = None  # set once the node is listening
-    are_groups_current: Callable[[], Awaitable[bool]] | None = None  # `are_links_current` of the group processes
     _writing: trio.Lock = attrs.field(factory=trio.Lock)
 
     def fingerprint(self, certificate: bytes) -> bytes:
@@ -55,7 +55,7 @@ class NodePki:
         async with self._writing:
             status = await trio.to_thread.run_sync(lambda: self._cluster_dir.authorities.status(current=False))
         # Checked last, because the certificate may have been renewed in the meantime.
-        in_groups = self.are_groups_current is None or await self.are_groups_current()
+        in_groups = await self._are_groups_current()
         return replace(status, current=in_groups and self.are_links_current)
 
     async def make(self) -> tuple[bytes, bytes]:

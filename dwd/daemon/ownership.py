@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.database_plan import DatabasePlan
-from dwd.daemon.feature import FeatureContext
 from dwd.model.database_url import shown_database
 from dwd.model.display import shown_bytes
 from dwd.model.errors import (
@@ -36,6 +35,7 @@ from dwd.model.errors import (
 from dwd.model.escaping import shown_text
 from dwd.model.ids import VolumeId
 from dwd.ports import Wal
+from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.files.space import METADATA_RESERVE_BYTES
 from dwd.storage.metastore.database_file import DatabaseLink, write_link
 from dwd.storage.metastore.database_tls import database_tls_problem
@@ -256,15 +256,17 @@ class Ownership:
         self._wal = ShippedWal(local, self.shipper)
         return self._wal
 
-    async def begin(self, context: FeatureContext, checkpoint: Callable[[], Awaitable[None]]) -> None:
+    async def begin(
+        self, identity: VolumeIdentity, buckets: Buckets, checkpoint: Callable[[], Awaitable[None]]
+    ) -> None:
         """Complete the start, before anything is served. Raises Refusal, Fault."""
-        identity, record = context.locations.identity, context.buckets.present
+        record = buckets.present
         if self._wal is None or record is None:
             raise BadConfig("a log in PostgreSQL needs the data in a bucket, and this volume has none")
         if self.shipper is None or self._lacks_checkpoint:
             await checkpoint()
         if self.shipper is None:
-            bucket, last = context.buckets.url(record.id), self._wal.appended_sequence
+            bucket, last = buckets.url(record.id), self._wal.appended_sequence
             await trio.to_thread.run_sync(self._register, identity, bucket, record.uuid, self._plan.replaces, last)
             self._wal.shipper = self.shipper
         await trio.to_thread.run_sync(self._wal.sync)

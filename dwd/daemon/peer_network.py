@@ -93,9 +93,8 @@ class PeerStack:
         self._volume = volume
         self._local = local
         self._peer_calls = peer_calls
-        self._credentials = cluster_dir.credentials()
+        self._credentials = cluster_dir.credentials(run=secrets.token_bytes(_RUN_BYTES), histories=local.forks)
         self._node = self._credentials.node
-        self._credentials.run, self._credentials.histories = secrets.token_bytes(_RUN_BYTES), local.forks
         self.clones: Final = CloneGuard(self._credentials.run, self._run_at_address)
         self._issuer = cluster_dir.issuer(volume, clock)
         self._addresses = cluster_dir.addresses()
@@ -108,8 +107,13 @@ class PeerStack:
         self._addresses_changed = trio.Event()
         self._renewing = trio.Lock()
         self._gateway: PeerGateway | None = None  # set once the node is listening
-        self._links = PeerLinks(self._credentials, local.consensus.unreachable, lambda: local.state.version, group)
-        self._links.is_voter = lambda node: node in local.consensus.members.voters
+        self._links = PeerLinks(
+            self._credentials,
+            local.consensus.unreachable,
+            lambda: local.state.version,
+            group,
+            is_voter=lambda node: node in local.consensus.members.voters,
+        )
         self._region_links = RegionLinks(self._credentials, partial(region_rows.find_region, local.state))
         forwarding = PeerForwarder(peer_calls, local.metadata.early)
         self._router = Router(local.consensus, forwarding, local.metadata.log, local.metadata.recalled)
@@ -126,6 +130,7 @@ class PeerStack:
             lambda: tuple(self._brick_pools.values()),
             lambda: local.consensus.leader,
             self._renew_now,
+            local.are_groups_current,
         )
         self.following: Final = CaSync(local.metadata, self.own_authority)
         self.listening = trio.Event()
@@ -160,8 +165,7 @@ class PeerStack:
     async def _listen(self, gateway: PeerGateway, listen: str, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
         address = parse_address(listen)
         with trio.CancelScope() as scope:
-            async with open_peer_listener(address.host, address.port, self._credentials) as listener:
-                listener.divert = self._divert
+            async with open_peer_listener(address.host, address.port, self._credentials, self._divert) as listener:
                 task_status.started(scope)
                 await gateway.serve(listener)
 
@@ -186,7 +190,7 @@ class PeerStack:
         return stream.run_id
 
     async def _serve_for_group(self, purpose: Purpose, stream: PeerStream) -> None:
-        if purpose is Purpose.GROUP_CONTROL and self._local.replica is not None:
+        if purpose is Purpose.GROUP_CONTROL:
             await serve_control(stream, self._local.replica)
         elif self._group != ROOT_GROUP:
             with suppress(Unreachable):  # it does not serve yet, and the caller sees the connection close

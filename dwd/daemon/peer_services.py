@@ -43,8 +43,9 @@ class LocalServices:
     mount_server: Callable[[], RemoteMountServer]
     has_started: Callable[[], bool]  # the node has caught up with the log once, and serves
     forks: ForkGuard
-    logins: LoginMonitor | None = None
-    replica: ReplicaService | None = None
+    logins: LoginMonitor
+    replica: ReplicaService
+    are_groups_current: Callable[[], Awaitable[bool]]  # see `NodePki`
 
     @property
     def state(self) -> State:

@@ -4,7 +4,7 @@ A standalone node does not use it until another node is to join. It then starts 
 that (dwd.daemon.peer_network and the cryptography library) is imported only at that point.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -59,10 +59,8 @@ class Peering:
         self._beginning = trio.Lock()
         self._begun = trio.Event()
         self.others = RemoteNodeCalls()
-        self.are_groups_current: Callable[[], Awaitable[bool]] | None = None  # see `NodePki`; set before bind()
         self.regions = RemoteRegionCalls()
-        self.remote_mounts: RemoteMountServer | None = None  # set once the node serves files
-        self.enroll_without_cluster: Callable[[str, bytes], Enrolled] | None = None  # for a volume in PostgreSQL
+        self._remote_mounts: RemoteMountServer | None = None  # set once the node serves files
 
     @property
     def is_member(self) -> bool:
@@ -108,7 +106,6 @@ class Peering:
 
         stack_class, cluster_dir = GroupPeerStack if self._group else PeerStack, ClusterDirectory(self._data)
         self._stack = stack_class(cluster_dir, self._volume, self._clock, local, self.others, self.regions, self._group)
-        self._stack.own_authority.are_groups_current = self.are_groups_current
         self._begun.set()
         return self._stack
 
@@ -199,18 +196,20 @@ class Peering:
 
     # -- Client-only mounts --
 
+    def accept_mounts(self, server: RemoteMountServer) -> None:
+        """Stop refusing client-only mounts, once the node serves files."""
+        self._remote_mounts = server
+
     def mount_server(self) -> RemoteMountServer:
         """Return the server for client-only mounts. Raises BadConfig or Unreachable if there is none."""
         if self.is_witness:
             raise BadConfig("this node is a witness and does not serve mounts; use a node that has bricks")
-        if self.remote_mounts is None:
+        if self._remote_mounts is None:
             raise Unreachable("this node is not serving files yet")
-        return self.remote_mounts
+        return self._remote_mounts
 
     def enroll_mount(self, access_key: str, csr: bytes) -> Enrolled:
         """Issue a mount certificate. Raises BadRequest."""
-        if self.enroll_without_cluster is not None:
-            return self.enroll_without_cluster(access_key, csr)
         if self._stack is None:
             raise BadRequest(f"node {self._node} is not a cluster member")
         return self._stack.enroll_mount(access_key, csr)

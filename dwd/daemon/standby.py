@@ -71,6 +71,8 @@ async def stand_by(
         audit=audit,
         wall_clock_ns=SystemClock().now_ns,
         stall_timeout=StallTimeout(str),
+        observers=(),  # the owner observes and guards the commands that are forwarded to it
+        guards=(),
         forward=partial(_forward, dialer),
     )
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:

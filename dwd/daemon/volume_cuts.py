@@ -14,17 +14,21 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.daemon.feature import FeatureContext
 from dwd.daemon.store_copies import check_space, remove_copy, write_copy, write_pinned
 from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import StoreFailed, first_error
+from dwd.model.ids import VolumeId
 from dwd.model.partition_ids import ROOT_GROUP
 from dwd.partitions.core.cuts import CutsDisagree, check_served, groups_with_data, served_digest
 from dwd.partitions.group_data import GroupData, Pin
+from dwd.partitions.groups import Groups
 from dwd.partitions.write_barrier import WriteBarrier
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store import Store
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metastore.pinned_state import PinnedState
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.concurrency import map_concurrently
 
@@ -34,24 +38,35 @@ _RENEWAL_S: Final = 5.0
 _RELEASE_S: Final = 2.0  # a pin that is not released by then expires
 
 
-async def pin_state(context: FeatureContext) -> PinnedState:
-    """Pin this replica's state, with every change that its group has acknowledged. Raises DwError."""
-    await context.metadata.refresh()
-    await context.consensus.flush()
-    await context.metadata.barrier()
-    return await trio.to_thread.run_sync(PinnedState, context.data_dir.store, context.locations.identity.volume)
+@attrs.frozen
+class CutSource:
+    """The replica whose state is cut."""
+
+    data_dir: DataDirectory
+    volume: VolumeId
+    consensus: Consensus
+    metadata: Metadata
+
+    async def pin_state(self) -> PinnedState:
+        """Pin the state, with every change that its group has acknowledged. Raises DwError."""
+        await self.metadata.refresh()
+        await self.consensus.flush()
+        await self.metadata.barrier()
+        return await trio.to_thread.run_sync(PinnedState, self.data_dir.store, self.volume)
 
 
 @asynccontextmanager
-async def volume_cuts(context: FeatureContext, path: Path, user: str, *, pause: bool) -> AsyncIterator["VolumeCuts"]:
+async def volume_cuts(
+    source: CutSource, groups: Groups, path: Path, user: str, *, pause: bool
+) -> AsyncIterator["VolumeCuts"]:
     """Pin cuts that have each partition exactly once. With `pause`, they are also consistent in causal order.
 
     `path` is the file for the root group's cut, and `user` names what needs it. Raises DwError.
     """
     other = path.with_name(f"{path.name}.group-{secrets.token_hex(8)}")
     cuts, state = (
-        VolumeCuts(context, GroupData(context.metadata, context.groups), path, other, user),
-        context.metadata.state,
+        VolumeCuts(source, groups, GroupData(source.metadata, groups), path, other, user),
+        source.metadata.state,
     )
     try:
         async with trio.open_nursery() as nursery:
@@ -70,7 +85,8 @@ async def volume_cuts(context: FeatureContext, path: Path, user: str, *, pause: 
 class VolumeCuts:
     """The cuts for one reader. Methods raise DwError."""
 
-    _context: FeatureContext
+    _source: CutSource
+    _groups: Groups
     _data: GroupData
     _root_path: Path
     _group_path: Path
@@ -82,7 +98,7 @@ class VolumeCuts:
         """Pin all groups, repeatedly while a partition is between two of them."""
         for attempt in range(1, _ATTEMPTS + 1):
             if pause:
-                await WriteBarrier(self._context.metadata, self._context.groups).run(self._pin)
+                await WriteBarrier(self._source.metadata, self._groups).run(self._pin)
             else:
                 await self._pin(ROOT_GROUP)
                 await self._data.in_each(self._pin)
@@ -100,7 +116,7 @@ class VolumeCuts:
     async def _pin(self, group: int) -> None:
         if group == ROOT_GROUP:
             self._release_root()
-            self._root = await pin_state(self._context)
+            self._root = await self._source.pin_state()
             return
         if (earlier := self._pins.pop(group, None)) is not None:
             await self._data.renew(earlier, release=True)
@@ -114,12 +130,12 @@ class VolumeCuts:
 
     async def write_root(self) -> None:
         """Write the root group's cut. The caller removes the file, also after a failure."""
-        context, pinned = self._context, self._root
+        source, pinned = self._source, self._root
         if pinned is None:
-            await context.consensus.flush()
-            await trio.to_thread.run_sync(write_copy, context.data_dir, self._root_path, self._user)
+            await source.consensus.flush()
+            await trio.to_thread.run_sync(write_copy, source.data_dir, self._root_path, self._user)
         else:
-            await trio.to_thread.run_sync(write_pinned, context.data_dir, pinned, self._root_path, self._user)
+            await trio.to_thread.run_sync(write_pinned, source.data_dir, pinned, self._root_path, self._user)
             self._release_root()
 
     async def fetch(self, group: int, heartbeat: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint) -> Path:
@@ -129,14 +145,14 @@ class VolumeCuts:
             await trio.to_thread.run_sync(self._append, part)
             await heartbeat()
 
-        if group not in self._pins and self._context.metadata.state.version >= SPANNING_FEATURES:
+        if group not in self._pins and self._source.metadata.state.version >= SPANNING_FEATURES:
             raise CutsDisagree.on(group)  # the first split has just happened
         await self._discard()
         await self._data.read_cut(group, self._pins.pop(group, None), write)
         return self._group_path
 
     def _append(self, part: bytes) -> None:
-        check_space(self._context.data_dir, len(part), self._user)
+        check_space(self._source.data_dir, len(part), self._user)
         try:
             self._group_path.touch(0o600)
             with self._group_path.open("ab") as file:

@@ -53,7 +53,7 @@ class RegionLag:
     kept: Callable[[], Sequence[str]]  # directories of unreplicated changes
     probes: Mapping[RegionId, LinkProbes]
     target: LagTarget
-    is_out_of_sync: Callable[[RegionRecord], bool] = lambda _: False
+    is_out_of_sync: Callable[[RegionRecord], bool]
     # start of each pending resync, in trio time
     _unsynced: dict[RegionId, float] = attrs.field(factory=dict, init=False)
 

@@ -52,14 +52,21 @@ class _Present(msgspec.Struct, frozen=True):
 class ProfileGate:
     """The `RegionCalls` of one node, and the check of the calls that it receives."""
 
-    def __init__(self, metadata: Metadata, calls: RegionCalls, applied: Callable[[], LogIndex]) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        calls: RegionCalls,
+        applied: Callable[[], LogIndex],
+        *,
+        enable: Callable[[wire.EnableProfile], Awaitable[wire.ProfileProblems]],
+    ) -> None:
         self._metadata, self._calls, self._applied = metadata, calls, applied
         self._enabled = Documents(metadata, keys.COMPLIANCE_PROFILES, _Present, len(NAMES))
         self._required = Documents(metadata, _REQUIRED, _Present, len(NAMES))
         self._reported = Documents(metadata, _REPORTED, wire.Profiles, 2 * REGIONS_MAX)  # by volume id
         self._obstacles: dict[RegionId, tuple[str, str]] = {}
         self._changed = Wakeup()
-        self.enable: Callable[[wire.EnableProfile], Awaitable[wire.ProfileProblems]]  # set by the wiring
+        self.enable: Final = enable  # enables a profile in this region
 
     def changed(self) -> None:
         """Note a change of the regions, or of a document of KINDS."""

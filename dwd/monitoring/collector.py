@@ -36,8 +36,8 @@ class MetricsCollector:
     health: Health
     tracing: Tracing
     regions: Callable[[], Iterable[RegionRow]]  # the other regions; known on the leader only
-    others: Callable[[], Iterable[Reading]] = tuple
-    extend: Callable[[list[Reading]], list[Reading]] = lambda own: own  # adds the metrics of other groups
+    others: Callable[[], Iterable[Reading]]
+    extend: Callable[[list[Reading]], list[Reading]]  # adds the metrics of other groups
     _last_s: float = attrs.field(default=0.0, init=False)
 
     def readings(self) -> list[Reading]:

@@ -59,16 +59,16 @@ class Overview:
     health: Health
     nodes: NodeOperations
     scrubber: Scrubber
-    mover: Rebalancer
+    rebalancer: Rebalancer
     throttle: BackgroundThrottle
     clock: WallClock
     regions: Callable[[], Sequence[RegionRow]]
     history: History
-    protection_rows: Callable[[], Iterable[ProtectionRow]] = tuple
-    alerts: Callable[[], Iterable[AlertRow]] = tuple
-    budgets: Callable[[], Iterable[ObjectiveRow]] = tuple
-    security: Callable[[], SecurityOverview | None] = lambda: None  # set by the security audit
-    extend: Callable[[OverviewReport], OverviewReport] = lambda own: own  # adds the statistics of other groups
+    protection_rows: Callable[[], Iterable[ProtectionRow]]
+    alerts: Callable[[], Iterable[AlertRow]]
+    budgets: Callable[[], Iterable[ObjectiveRow]]
+    security: Callable[[], SecurityOverview | None]
+    extend: Callable[[OverviewReport], OverviewReport]  # adds the statistics of other groups
 
     async def run(self) -> None:
         """Record history samples until cancelled."""
@@ -147,7 +147,7 @@ class Overview:
         """Return the backlog of this group's background work, or None if this node is not the leader."""
         if not self.status_service.consensus.leads:
             return None
-        healing, moving = self.status_service.healer.status(), self.mover.status()
+        healing, moving = self.status_service.healer.status(), self.rebalancer.status()
         return Repair(
             healing=self.status_service.healing(),
             by_margin={str(margin): count for margin, count in sorted(healing.by_margin.items())},

@@ -27,24 +27,24 @@ class MonitoringSource:
 class MonitoringSources:
     """All sources of a node."""
 
-    sources: list[MonitoringSource] = attrs.field(factory=list)
+    _sources: Callable[[], Iterable[MonitoringSource]]
 
     def symptoms(self) -> Iterable[Symptom]:
         """Return the health findings."""
-        return chain.from_iterable(source.symptoms() for source in self.sources)
+        return chain.from_iterable(source.symptoms() for source in self._sources())
 
     def readings(self) -> Iterable[Reading]:
         """Return the metrics."""
-        return chain.from_iterable(source.readings() for source in self.sources)
+        return chain.from_iterable(source.readings() for source in self._sources())
 
     def rows(self) -> Iterable[ProtectionRow]:
         """Return the dashboard rows."""
-        return chain.from_iterable(source.rows() for source in self.sources)
+        return chain.from_iterable(source.rows() for source in self._sources())
 
     def alerts(self) -> AlertsReport:
         """Return the cluster's current alerts and silences."""
-        return next((source.alerts() for source in self.sources if source.alerts), AlertsReport(alerts=()))
+        return next((source.alerts() for source in self._sources() if source.alerts), AlertsReport(alerts=()))
 
     def budgets(self) -> Iterable[ObjectiveRow]:
         """Return this node's error budgets."""
-        return chain.from_iterable(source.budgets() for source in self.sources)
+        return chain.from_iterable(source.budgets() for source in self._sources())

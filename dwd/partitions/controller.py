@@ -48,7 +48,7 @@ class Controller:
         self._raft = raft
         self._groups = groups
         self._survey = survey
-        self._mover = Mover(metadata, groups, lambda *needed: groups.upload_checkpoint(*needed))  # noqa: PLW0108 - set later
+        self._mover = Mover(metadata, groups, groups.upload_checkpoint)
         self._operating = trio.Lock()
         self._availability = Availability()
         self._wake, self._reconciled = Wakeup(), trio.Event()

@@ -16,7 +16,7 @@ from dwd.model.ids import NodeId
 from dwd.model.partition_ids import GROUP_IDS_END, ROOT_GROUP
 from dwd.model.silence import SilenceDetector, Verdict
 from dwd.partitions.core.directory import GroupPlacement
-from dwd.partitions.ports import ReplicaDialer, ReplyT, no_bucket
+from dwd.partitions.ports import ReplicaDialer, ReplyT
 from dwd.partitions.replica import ReplicaService
 from dwd.ports import ByteStream
 from dwd.statemachine.schema.keys import GROUP_PLACEMENTS
@@ -56,10 +56,18 @@ class _Watch:
 class Groups:
     """The groups of the volume (`GroupCalls`). Idle control connections are kept for reuse."""
 
-    def __init__(self, node: NodeId, metadata: Metadata, own: ReplicaService, dial: ReplicaDialer) -> None:
+    def __init__(
+        self,
+        node: NodeId,
+        metadata: Metadata,
+        own: ReplicaService,
+        dial: ReplicaDialer,
+        *,
+        upload_checkpoint: Callable[[int, int], Awaitable[None]],
+    ) -> None:
         self.node: Final = node
         self.documents: Final = Documents(metadata, GROUP_DOCUMENTS, GroupPlacement, GROUP_IDS_END)
-        self.upload_checkpoint: Callable[[int, int], Awaitable[None]] = no_bucket
+        self.upload_checkpoint: Final = upload_checkpoint
         self.own: Final = own
         self._dial = dial
         self._watches: defaultdict[tuple[int, NodeId], _Watch] = defaultdict(_Watch)

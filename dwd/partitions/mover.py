@@ -17,7 +17,7 @@ import trio
 from dwd.model.errors import DwError, NamespaceRefusal, Overloaded, Refusal, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.partition_ids import ROOT_GROUP, first_index
-from dwd.partitions.ports import GroupCalls, GroupLog, ReplyT, no_bucket
+from dwd.partitions.ports import GroupCalls, GroupLog, ReplyT
 from dwd.statemachine.schema import partition_commands as steps
 from dwd.statemachine.schema.partition_table import PartitionRecord
 from dwd.wire import group_messages as wire
@@ -60,7 +60,7 @@ class Mover:
 
     _root: GroupLog
     _calls: GroupCalls
-    _upload_checkpoint: Callable[[int, int], Awaitable[None]] = no_bucket
+    _upload_checkpoint: Callable[[int, int], Awaitable[None]]
 
     async def move(self, partition: int, target: int, progress: MoveProgress) -> None:
         """Move a partition to a group with a higher id.

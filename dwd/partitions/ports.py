@@ -64,7 +64,3 @@ class ReplicaDialer(Protocol):
 
     async def __call__(self, group: int, node: NodeId, purpose: Purpose) -> ByteStream:
         """Connect to a replica on this or another node. Raises DwError."""
-
-
-async def no_bucket(_group: int, _index: int, /) -> None:
-    """Stand in for the wait until a group's checkpoint in the bucket includes a log index."""

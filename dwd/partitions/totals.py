@@ -102,6 +102,8 @@ class GroupTotals:
         fan_out: FanOut,
         call_leader: Callable[[TotalsRequest], Awaitable[TotalsReport]],
         group_stats: dict[int, GroupStatistics],
+        *,
+        is_dormant: Callable[[], bool],
     ) -> None:
         self._fan_out = fan_out
         self._call_leader = call_leader
@@ -112,7 +114,7 @@ class GroupTotals:
         self.group_stats: Final = group_stats
         self.listing = _NO_LISTING
         self.usage = UsageElsewhere()
-        self.is_dormant: Callable[[], bool] = bool
+        self.is_dormant: Final = is_dormant
 
     def changed(self) -> None:
         """Note that groups or partitions have changed."""

@@ -35,7 +35,9 @@ _ADMIN_TIMEOUT_S = 10  # the daemon may wait for a leader before it replies
 
 def try_dial(credentials_dir: Path, target: Machine, number: int) -> DwError | None:
     """Dial a node with the certificate in a directory, and return the error, or None on success."""
-    credentials = Credentials(credentials_dir / "ca.pem", credentials_dir / "node.pem", credentials_dir / "node.key")
+    credentials = Credentials(
+        credentials_dir / "ca.pem", credentials_dir / "node.pem", credentials_dir / "node.key", run=b"", histories=None
+    )
 
     async def call() -> None:
         with trio.fail_after(10):

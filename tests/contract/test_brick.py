@@ -266,7 +266,7 @@ async def test_a_small_remote_read_waits_without_a_thread(remote: Subject, how: 
     monkeypatch.setattr(ShardRead, "perform", None)
     shard_read = ShardRead(remote.brick, SEGMENT, ShardRange(INDEX, 1, len(body) - 1))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(BrickCalls(Bricks()).request, shard_read, 0.01 if how == "late" else 10)
+        nursery.start_soon(BrickCalls(Bricks(), owns=lambda _: True).request, shard_read, 0.01 if how == "late" else 10)
         if how == "disconnected":
             await trio.testing.wait_all_tasks_blocked()
             await trio.to_thread.run_sync(remote.node.end)

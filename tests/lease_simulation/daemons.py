@@ -43,6 +43,7 @@ from dwd.system.runtime.tracing import Tracing
 from tests.lease_simulation.history import Entry, History, Violation
 from tests.lease_simulation.processes import Mailbox, Process, SocketEnd
 from tests.unit.fixtures.fakes import NoSyncs
+from tests.unit.fixtures.lone_hooks import METADATA_HOOKS, ignore, mount_hooks, no_auditing, no_partitions
 
 _FREE_SPACE: Final = SimpleNamespace(available=1 << 40)
 _SPACE: Final[Any] = SimpleNamespace(
@@ -143,7 +144,7 @@ class Daemon(Process):
         self.applied_term = Term(0)  # no decision in this simulation depends on the leader's term
         self.state = State(disk.store)
         self.syncs = NoSyncs()
-        self.metadata = Metadata(cast("Any", self), self.state, log.clock)
+        self.metadata = Metadata(cast("Any", self), self.state, log.clock, **METADATA_HOOKS)
         self.router = Router(self, self, self.metadata.log, self.metadata.recalled)
         self._log = log
         self._batch: list[tuple[Command, Callable[[Outcome], None]]] = []
@@ -151,20 +152,34 @@ class Daemon(Process):
         self._nursery: trio.Nursery | None = None
         self._services = self._connect_services()
         self.mounts = self._services.mounts
-        self._dispatcher = ApplyEventDispatcher(self.mounts, self._services.orphans, *[_UNUSED] * 3, lambda: None)
+        self._dispatcher = ApplyEventDispatcher(
+            self.mounts, self._services.orphans, *[_UNUSED] * 3, lambda: None, ignore
+        )
         log.daemons[node] = self
 
     def _connect_services(self) -> MountServices:
         metadata, clock = self.metadata, self._log.clock
         orphans = OrphanTracker(metadata, _UNUSED)
         role = NodeRole(self.node_id, lambda: self.leads, lambda: self.alone)
-        mounts = Mounts(VolumeId(bytes(16)), metadata, orphans, _SPACE, MountMetricsAggregator(clock, 0.0), role)
+        mounts = Mounts(
+            VolumeId(bytes(16)), metadata, orphans, _SPACE, MountMetricsAggregator(clock, 0.0), role, **mount_hooks()
+        )
         writer = FileWriter(metadata, _UNUSED, _SPACE, mounts.recalling)
-        api = FileApi(metadata, writer, _SPACE, mounts.recalling, _NO_REGIONS, _NO_REGIONS)
+        api = FileApi(metadata, writer, _SPACE, mounts.recalling, _NO_REGIONS, _NO_REGIONS, check_log_space=ignore)
         files = (FileReader(self.state, _NO_SEGMENTS), api)
         freshness, tracing = ReadConsistency(self.state, self, self), Tracing(clock, None, "")
         return MountServices(
-            metadata, mounts, orphans, *files, _SPACE, freshness, lambda _: 0, tracing, *[_NO_REGIONS] * 2
+            metadata,
+            mounts,
+            orphans,
+            *files,
+            _SPACE,
+            freshness,
+            lambda _: 0,
+            tracing,
+            *[_NO_REGIONS] * 2,
+            no_partitions(),
+            no_auditing(),
         )
 
     async def main(self) -> None:

@@ -33,6 +33,7 @@ from dwd.statemachine.schema.partition_commands import EnablePartitions, SyncGro
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
+from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.statemachine.volume import DIRECTORY, FILE, NONE, STEP_NS, Volume
 
 SESSION = b"simulated mount."
@@ -171,7 +172,7 @@ class Simulation:
 
     async def _try_to_settle(self):
         """Do what the controller does in each round, and return whether that succeeded."""
-        mover, table = Mover(self.root, self), self.root.state.partitions
+        mover, table = Mover(self.root, self, upload_checkpoint=proceed), self.root.state.partitions
         try:
             for record in [table.by_id[partition_id] for partition_id in sorted(table.moving)]:
                 await mover.resolve(record)
@@ -195,7 +196,7 @@ class Simulation:
             partition = self.draw.choice(sorted(self.roots))
             if (target := self.root.state.partitions.by_id[partition].group + 1) < _GROUPS:
                 with trio.CancelScope() as self.coordinator, suppress(DwError):
-                    await Mover(self.root, self).move(partition, target, MoveProgress())
+                    await Mover(self.root, self, upload_checkpoint=proceed).move(partition, target, MoveProgress())
                 while not await self._try_to_settle():
                     pass
                 self.counts["moved" if self.root.state.partitions.by_id[partition].group == target else "stayed"] += 1

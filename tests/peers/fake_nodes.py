@@ -54,6 +54,7 @@ from dwd.wire.region_messages import (
     SegmentBytes,
     StoreThere,
 )
+from tests.unit.fixtures.lone_hooks import ANY_HISTORY, ANY_LOGIN, proceed
 
 VOLUME = VolumeId(b"v" * 16)
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
@@ -77,7 +78,7 @@ class Cluster:
             cluster_dir = ClusterDirectory(self.directory / str(node))
             cluster_dir.adopt(self.accept(node, cluster_dir.joining_request()), SETTINGS)
             self.directories[node] = cluster_dir
-        return self.directories[node].credentials()
+        return self.directories[node].credentials(run=b"", histories=None)
 
     @property
     def issuer(self) -> Issuer:
@@ -100,7 +101,9 @@ class Cluster:
         (directory / "node.key").write_bytes(key)
         certificate = certificates.issue(authority, certificates.make_request(key), volume, node, now_ns)
         (directory / "node.pem").write_bytes(certificate)
-        return Credentials(directory / "ca.pem", directory / "node.pem", directory / "node.key")
+        return Credentials(
+            directory / "ca.pem", directory / "node.pem", directory / "node.key", run=b"", histories=None
+        )
 
 
 @attrs.define(eq=False)
@@ -286,6 +289,9 @@ class AdminNode:
             Mock(side_effect=Unreachable("no mounts")),
             Mock(side_effect=Unreachable("no renewals")),
             CloneGuard(b"", AsyncMock(return_value=b"")),
+            logins=ANY_LOGIN,
+            groups=proceed,
+            histories=ANY_HISTORY,
         )
 
 
@@ -330,7 +336,7 @@ class Linked:
 async def linking(credentials: Credentials, addresses: dict[NodeId, str]) -> AsyncIterator[Linked]:
     """Run a node's outgoing links to these addresses."""
     unreachable: list[NodeId] = []
-    links = PeerLinks(credentials, unreachable.append)
+    links = PeerLinks(credentials, unreachable.append, version=lambda: BASELINE, is_voter=lambda _: False)
     links.set_addresses(addresses)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(links.run)

@@ -246,7 +246,7 @@ async def test_a_node_joins_with_a_token_and_can_then_connect(cluster: Cluster) 
         assert accepted.node == THREE
         assert served.admin.joined == [request_of(csr)]
         cluster_dir.adopt(accepted, cluster.directories[ONE].settings())
-        credentials = cluster_dir.credentials()
+        credentials = cluster_dir.credentials(run=b"", histories=None)
         assert (credentials.node, credentials.volume) == (THREE, VOLUME)
         (await dial(PeerEndpoint(ONE, served.address), credentials, Purpose.RAFT)).close()
 

@@ -164,7 +164,7 @@ def _create_cluster(path: Path, durable: DurableCallback) -> None:
     if not cluster_dir.exists:
         cluster_dir.begin(VOLUME, ONE, SETTINGS, Clock())
     assert cluster_dir.settings() == SETTINGS
-    assert cluster_dir.credentials().node == ONE
+    assert cluster_dir.credentials(run=b"", histories=None).node == ONE
     assert cluster_dir.addresses()
     durable(1)
 
@@ -179,7 +179,7 @@ def _join_cluster(path: Path, durable: DurableCallback) -> None:
     if not cluster_dir.exists:
         cluster_dir.adopt(accepted(first, cluster_dir.joining_request()), SETTINGS)
     assert cluster_dir.settings() == SETTINGS
-    assert cluster_dir.credentials().node != ONE
+    assert cluster_dir.credentials(run=b"", histories=None).node != ONE
     assert len(cluster_dir.addresses()) == 2
     durable(1)
 
@@ -194,7 +194,7 @@ def _rotate(path: Path, durable: DurableCallback) -> None:
     """Perform a node's steps of a CA rotation, resuming from its current state."""
     cluster_dir, authority = ClusterDirectory(path / "1"), certificates.parse_ca((path / "made").read_bytes())
     files, new = cluster_dir.authorities, certificates.fingerprint(authority.certificate)
-    assert cluster_dir.credentials().node == ONE
+    assert cluster_dir.credentials(run=b"", histories=None).node == ONE
     if files.find(authority.certificate) is None:
         files.offer(authority)
     durable(1)
@@ -209,7 +209,7 @@ def _rotate(path: Path, durable: DurableCallback) -> None:
     if len(files.trusted()) > 1:
         files.trust_only(authority.certificate)
     durable(4)
-    assert cluster_dir.credentials().node == ONE
+    assert cluster_dir.credentials(run=b"", histories=None).node == ONE
     assert cluster_dir.issuer(VOLUME, Clock()).ca_key == authority.key
 
 

@@ -11,7 +11,7 @@ import trio
 
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.node import open_node
-from dwd.daemon.wiring.services import Node
+from dwd.daemon.wiring.node import Node
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.namespace import queries
 from dwd.statemachine.schema.state import State

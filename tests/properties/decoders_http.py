@@ -20,6 +20,7 @@ from dwd.system.net.http_client import _read_head
 from dwd.wire.admin.bricks import BRICK_REPLACE
 from tests.properties.decoder import Decoder
 from tests.properties.envelopes import TEXT
+from tests.unit.fixtures.lone_hooks import ANY_LOGIN, proceed
 from tests.unit.servers.web.overviews import overview
 
 _ACCEPTED: Final = (
@@ -55,7 +56,9 @@ def _stream_of(raw: bytes) -> MemoryReceiveStream:
 
 async def _serve_request(raw: bytes) -> bytes:
     dashboard = WebUi(lambda _: overview(), Logins(trio.current_time), "dwfs-1")
-    pages = MonitoringEndpoints(list, list, is_local=True, token="word", dashboard=dashboard)
+    pages = MonitoringEndpoints(
+        list, list, is_local=True, token="word", dashboard=dashboard, logins=ANY_LOGIN, before_scrape=proceed
+    )
     slot, sent = ConnectionSlots(1).take(lambda: None), MemorySendStream()
     assert slot is not None
     await _Connection(trio.StapledStream(sent, _stream_of(raw)), slot, pages.handle, (LOGIN_PATH,)).run()

@@ -10,7 +10,7 @@ import trio
 from msgspec.structs import replace
 
 from dwd.codec.encryption import SecretKey
-from dwd.daemon.feature import FeatureContext
+from dwd.daemon.peering import Peering
 from dwd.model.errors import AuditDamaged, CorruptStore, DwError
 from dwd.model.ids import LogIndex, NodeId
 from dwd.model.units import KIB
@@ -21,8 +21,11 @@ from dwd.security.audit.anchors import anchor_documents
 from dwd.security.audit.core.checkpoints import RESTORED, Anchor
 from dwd.security.audit.io.directory import AuditDirectory
 from dwd.security.audit.io.log_files import LogFiles
+from dwd.security.audit.trail import AuditTrail
 from dwd.statemachine.schema import keys, records
-from dwd.system.host.data_dir import AUDIT
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import AUDIT, DataDirectory
 from dwd.wire.admin import backup as wire
 from dwd.wire.admin.protocol import decode_report
 
@@ -33,17 +36,27 @@ _LIST_S_MAX: Final = 15.0
 class AuditSource:
     """The daemon's side of dwd.operations.backup.io.audit_rows. Its methods raise DwError."""
 
-    def __init__(self, context: FeatureContext) -> None:
-        self._context = context
-        self._node = context.locations.identity.node
-        self._directory = AuditDirectory(context.data_dir.path / AUDIT, "", context.key)
-        self._anchors = anchor_documents(context.metadata)
+    def __init__(
+        self,
+        data_dir: DataDirectory,
+        locations: BrickLocations,
+        volume_key: SecretKey | None,
+        peering: Peering,
+        metadata: Metadata,
+        trail: AuditTrail,
+    ) -> None:
+        self._peering = peering
+        self._metadata = metadata
+        self._trail = trail
+        self._node = locations.identity.node
+        self._directory = AuditDirectory(data_dir.path / AUDIT, "", volume_key)
+        self._anchors = anchor_documents(metadata)
 
     async def of_cluster(self) -> wire.AuditLogsReport:
         """List the logs of all nodes, and those that are unavailable."""
-        if not self._context.audit.is_enabled:
+        if not self._trail.is_enabled:
             return wire.AuditLogsReport()
-        members = {self._node, *(node.id for node in self._context.metadata.state.nodes() if node.is_present)}
+        members = {self._node, *(node.id for node in self._metadata.state.nodes() if node.is_present)}
         reports = {self._node: await self.of_node()}
 
         async def query(node: NodeId) -> None:
@@ -70,7 +83,7 @@ class AuditSource:
 
     async def of_node(self) -> wire.AuditLogsReport:
         """List this node's logs."""
-        await self._context.audit.flush()
+        await self._trail.flush()
         anchors = {log: anchor for log, anchor in self._anchors.all().items() if anchor.node == self._node}
         logs, omitted = [], []
         for log in sorted({*anchors, await trio.to_thread.run_sync(self._directory.current)} - {""}):
@@ -110,7 +123,7 @@ class AuditSource:
         return wire.AuditBlocksReport(blocks=tuple(blocks))
 
     async def _call(self, node: NodeId, command: str, request: msgspec.Struct) -> msgspec.Raw:
-        others = self._context.peering.others
+        others = self._peering.others
         return msgspec.Raw(await others.run_on_node(node, command, msgspec.msgpack.encode(request)))
 
 

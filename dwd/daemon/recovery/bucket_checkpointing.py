@@ -18,15 +18,22 @@ import attrs
 import trio
 
 from dwd.codec.checkpoint import CheckpointSeal
-from dwd.daemon.feature import FeatureContext
+from dwd.daemon.config import ServeOptions
 from dwd.model.errors import DwError, NotLeader, StoreFailed
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB, NS_PER_S
 from dwd.partitions.group_data import GroupData
+from dwd.partitions.groups import Groups
 from dwd.statemachine.cluster.documents import find_document
 from dwd.statemachine.schema.keys import GROUP_PLACEMENTS
+from dwd.storage.bricks.buckets import Buckets
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
+from dwd.storage.segments.segments import Segments
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.concurrency import for_each
 from dwd.wire import metrics_node
@@ -51,9 +58,27 @@ _log = logging.getLogger("dwd.daemon")
 class BucketCheckpointer:
     """The writer of the bucket's checkpoints. It does nothing while the volume has no bucket."""
 
-    def __init__(self, context: FeatureContext, logged_bytes: Callable[[], int]) -> None:
+    def __init__(  # noqa: PLR0913, PLR0917 - one parameter per service
+        self,
+        data_dir: DataDirectory,
+        locations: BrickLocations,
+        options: ServeOptions,
+        consensus: Consensus,
+        metadata: Metadata,
+        segments: Segments,
+        buckets: Buckets,
+        groups: Groups,
+        logged_bytes: Callable[[], int],
+    ) -> None:
         """`logged_bytes` returns the total that has been written to a log in PostgreSQL since startup."""
-        self._context = context
+        self._data_dir = data_dir
+        self._locations = locations
+        self._options = options
+        self._consensus = consensus
+        self._metadata = metadata
+        self._segments = segments
+        self._buckets = buckets
+        self._groups = groups
         self._logged_bytes = logged_bytes
         self._logged_before = 0
         self._retained: list[CheckpointSeal] | None = None  # newest first; None until this leader has listed them
@@ -77,15 +102,15 @@ class BucketCheckpointer:
         )
 
     async def _maintain(self) -> None:
-        record = self._context.buckets.present
+        record = self._buckets.present
         if record is None:
             self._retained = None
-        elif record.id not in self._context.segments.bricks:
+        elif record.id not in self._segments.bricks:
             return  # reported as a missing brick
         elif not self._is_wanted():
             if self._retained != []:  # the data is leaving the bucket, so they would name objects that are gone
                 await self._in_thread(self._checkpoints().clear, _UPLOAD_S_MIN)
-                await self._clear_groups_ended_by(self._context.consensus.applied)
+                await self._clear_groups_ended_by(self._consensus.applied)
                 self._retained = []
         elif self._retained is None:
             self._retained = await self._in_thread(self._checkpoints().find, _UPLOAD_S_MIN)
@@ -93,13 +118,13 @@ class BucketCheckpointer:
             await self.take()
             self._covered_at = trio.current_time()
         else:
-            for group in self._context.groups.running().keys() - self._groups_as_of.keys():
+            for group in self._groups.running().keys() - self._groups_as_of.keys():
                 if seals := await self._in_thread(self._checkpoints(group).find, _UPLOAD_S_MIN):
                     self._groups_as_of[group] = seals[0].taken // NS_PER_S
 
     async def take(self, *, throttled: bool = True) -> None:
         """Upload a checkpoint if this node is the leader and the newest one is outdated. Raises DwError."""
-        if self._is_wanted() and self._context.consensus.leads:
+        if self._is_wanted() and self._consensus.leads:
             async with self._lock:
                 await self._flush_and_upload(throttled=throttled)
 
@@ -107,54 +132,53 @@ class BucketCheckpointer:
         """Wait until a checkpoint includes a log index. Concurrent calls share an upload. Raises DwError."""
         if not self._is_wanted():
             return
-        await self._context.metadata.refresh()
+        await self._metadata.refresh()
         async with self._lock:
-            if not self._context.consensus.leads:
+            if not self._consensus.leads:
                 raise NotLeader("the leader changed before it had uploaded a checkpoint; try again")
             if not self._retained or self._retained[0].applied < index:
                 await self._flush_and_upload(throttled=False)
 
     async def _flush_and_upload(self, *, throttled: bool) -> None:
-        await self._context.consensus.flush()
-        size = await trio.to_thread.run_sync(copy_bytes, self._context.data_dir.store)
+        await self._consensus.flush()
+        size = await trio.to_thread.run_sync(copy_bytes, self._data_dir.store)
         await self._upload(_UPLOAD_S_MIN + size / _BYTES_PER_S_MIN, throttled=throttled)
 
     async def take_in_groups(self) -> None:
         """On the root group's leader, have every other group do take(). Raises the first DwError, after trying all."""
-        context, failures = self._context, list[DwError]()
-        if not (self._is_wanted() and context.consensus.leads):
+        failures = list[DwError]()
+        if not (self._is_wanted() and self._consensus.leads):
             return
 
         async def take(group: int) -> None:
             began = int(time.time())
             try:
-                await GroupData(context.metadata, context.groups).checkpoint(group)
+                await GroupData(self._metadata, self._groups).checkpoint(group)
             except DwError as failure:
                 failures.append(StoreFailed(f"group {group} has not uploaded a checkpoint: {failure}"))
             else:
                 self._groups_as_of[group] = began
 
-        await for_each(context.groups.running(), _GROUPS_AT_ONCE, take)
+        await for_each(self._groups.running(), _GROUPS_AT_ONCE, take)
         if failures:
             raise failures[0]
         await self._clear_groups_ended_by(self.needed_from() or 0)
 
     async def _clear_groups_ended_by(self, index: int) -> None:
         """Delete the checkpoints of the groups that a state of the root group at `index` knows to have ended."""
-        placements = self._context.groups.placements()
+        placements = self._groups.placements()
         if ended := {group for group, placement in placements.items() if not placement.replicas}:
             for group in ended & await self._in_thread(self._checkpoints().groups, _UPLOAD_S_MIN):
-                document = find_document(self._context.metadata.state, GROUP_PLACEMENTS, str(group))
+                document = find_document(self._metadata.state, GROUP_PLACEMENTS, str(group))
                 if document is not None and document.changed <= index:
                     await self._in_thread(self._checkpoints(group).clear, _UPLOAD_S_MIN)
 
     async def at_stop(self) -> None:
         """Upload a final checkpoint if that is quick. A failure is logged, because the stop itself is clean."""
-        context = self._context
         try:
-            if not (self._is_wanted() and context.consensus.leads):
+            if not (self._is_wanted() and self._consensus.leads):
                 return
-            if copy_bytes(context.data_dir.store) > _STOP_BYTES_MAX:
+            if copy_bytes(self._data_dir.store) > _STOP_BYTES_MAX:
                 _log.info("no checkpoint is uploaded at this stop: the state store is too large")
                 return
             await self._upload(_STOP_S_MAX, throttled=False)
@@ -169,20 +193,20 @@ class BucketCheckpointer:
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard's row, on the leader."""
         if (as_of := self._as_of()) is not None:
-            is_ok = time.time() - as_of < _LATE_INTERVALS * self._context.options.checkpoint_s + _UPLOAD_S_MIN
+            is_ok = time.time() - as_of < _LATE_INTERVALS * self._options.checkpoint_s + _UPLOAD_S_MIN
             detail = "`dwd recover` can rebuild the volume as of this time"
             yield ProtectionRow(subject="checkpoint in the bucket", ok=is_ok, last_success=as_of, detail=detail)
 
     def _as_of(self) -> int | None:
-        if not (self._retained and self._context.consensus.leads):
+        if not (self._retained and self._consensus.leads):
             return None
-        groups = self._groups_as_of.keys() & self._context.groups.running().keys()
+        groups = self._groups_as_of.keys() & self._groups.running().keys()
         own = max(self._retained[0].taken // NS_PER_S, int(self._verified_at))
         return min([own, *(self._groups_as_of[group] for group in groups)])
 
     def _is_wanted(self) -> bool:
-        record = self._context.buckets.present
-        return record is not None and (record.admin_state.takes_new or self._context.locations.identity.database)
+        record = self._buckets.present
+        return record is not None and (record.admin_state.takes_new or self._locations.identity.database)
 
     def _is_log_long(self) -> bool:
         size = self._retained[0].length if self._retained else 0
@@ -190,14 +214,14 @@ class BucketCheckpointer:
 
     def _is_awaited(self) -> bool:
         """Return whether other groups' checkpoints may have been waiting for one of this group for some time."""
-        table, newest = self._context.metadata.state.partitions, self._retained[0].applied if self._retained else 0
+        table, newest = self._metadata.state.partitions, self._retained[0].applied if self._retained else 0
         if table.is_root or not any(record.arrival and record.changed > newest for record in table.by_id.values()):
             self._covered_at = trio.current_time()
         return trio.current_time() - self._covered_at > _ARRIVAL_S
 
     def _wait_for_targets(self, own: BucketCheckpoints, abandoned: threading.Event) -> None:
         """Block until the bucket has every partition that this group has released since its newest checkpoint."""
-        handovers = self._context.metadata.state.partitions.handovers.copy()  # atomic, and no older than the draft
+        handovers = self._metadata.state.partitions.handovers.copy()  # atomic, and no older than the draft
         if not (handovers and (seals := own.find())):
             return
         deadline = time.monotonic() + _UPLOAD_S_MIN / 2
@@ -210,26 +234,26 @@ class BucketCheckpointer:
                     raise StoreFailed(f"group {group} must first upload the partitions that it has received")
 
     def _checkpoints(self, group: int | None = None) -> BucketCheckpoints:
-        buckets = self._context.buckets
+        buckets = self._buckets
         if (record := buckets.present) is None:
             raise StoreFailed("the bucket has just been removed")
-        if record.id not in self._context.segments.bricks:  # it may even belong to a recovered volume now
+        if record.id not in self._segments.bricks:  # it may even belong to a recovered volume now
             raise StoreFailed(f"no checkpoint was uploaded: {buckets.url(record.id)} is offline")
-        identity = self._context.locations.identity
+        identity = self._locations.identity
         return BucketCheckpoints(buckets.url(record.id), identity.volume, group or identity.group)
 
     async def _upload(self, timeout_s: float, *, throttled: bool) -> None:
-        context, logged, finished = self._context, self._logged_bytes(), threading.Event()
-        durable, indexes = context.consensus.statistics().durable, [seal.applied for seal in self._retained or ()]
+        logged, finished = self._logged_bytes(), threading.Event()
+        durable, indexes = self._consensus.statistics().durable, [seal.applied for seal in self._retained or ()]
         # A second checkpoint of an idle volume releases the garbage that the older one holds.
         keys = {seal.identity.key and seal.identity.key.key_id for seal in self._retained or ()}
-        has_key = keys == {(key := context.locations.identity.key) and key.key_id}
-        if has_key and indexes[-1 if context.metadata.state.has_garbage else 0] == durable:
+        has_key = keys == {(key := self._locations.identity.key) and key.key_id}
+        if has_key and indexes[-1 if self._metadata.state.has_garbage else 0] == durable:
             self._verified_at, self._logged_before = time.time(), logged
             return
-        if (record := context.buckets.present) is not None:
-            await context.segments.brick_set.inspect(record.id)
-        checkpoints, store, identity = self._checkpoints(), context.data_dir.store, context.locations.identity
+        if (record := self._buckets.present) is not None:
+            await self._segments.brick_set.inspect(record.id)
+        checkpoints, store, identity = self._checkpoints(), self._data_dir.store, self._locations.identity
         wait = partial(self._wait_for_targets, checkpoints, finished)
         try:
             self._retained = await self._in_thread(

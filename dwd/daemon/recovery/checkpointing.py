@@ -18,10 +18,13 @@ from typing import Final
 
 import trio
 
-from dwd.daemon.feature import FeatureContext
 from dwd.model.errors import DwError, StoreFailed
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB, NS_PER_S
+from dwd.storage.bricks.buckets import Buckets
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metastore.checkpoints import (
     Checkpoint,
     find_checkpoints,
@@ -32,7 +35,9 @@ from dwd.storage.metastore.checkpoints import (
     write_checkpoint,
 )
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
+from dwd.storage.segments.segments import Segments
 from dwd.system.host.brick_claims import claim_brick
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.runtime.aligned_ticks import next_tick
 from dwd.system.runtime.background import Attempt, run_loop, run_periodic
 from dwd.system.runtime.waiting import Wakeup
@@ -62,11 +67,24 @@ def _oldest_index(checkpoints: Iterable[Checkpoint]) -> LogIndex:
 class Checkpointer:
     """The writer of one node's checkpoints."""
 
-    def __init__(self, context: FeatureContext) -> None:
+    def __init__(
+        self,
+        data_dir: DataDirectory,
+        locations: BrickLocations,
+        consensus: Consensus,
+        metadata: Metadata,
+        segments: Segments,
+        buckets: Buckets,
+    ) -> None:
         """Find the newest checkpoint. Blocks."""
-        self._context = context
-        identity = context.locations.identity
-        bricks = [context.locations.path(location.id) for location in identity.bricks]
+        self._data_dir = data_dir
+        self._locations = locations
+        self._consensus = consensus
+        self._metadata = metadata
+        self._segments = segments
+        self._buckets = buckets
+        identity = locations.identity
+        bricks = [locations.path(location.id) for location in identity.bricks]
         found = find_checkpoints(bricks, identity)
         self._newest = found[0].seal if found else None
         self._oldest = _oldest_index(found)
@@ -101,20 +119,20 @@ class Checkpointer:
         """Record that states before `index` may refer to removed segments."""
         if index > self._released:
             self._released = index
-            mark = partial(mark_released, self._bricks(), self._context.locations.identity.group, index)
+            mark = partial(mark_released, self._bricks(), self._locations.identity.group, index)
             with trio.move_on_after(_MARK_S_MAX):
                 await trio.to_thread.run_sync(mark, abandon_on_cancel=True)
 
     async def at_start(self) -> None:
         """Mark the bricks before a sole node serves, so that any copy from before this start is recognized."""
-        if self._newest is not None and self._context.consensus.alone:
-            await self._context.consensus.try_flush()
+        if self._newest is not None and self._consensus.alone:
+            await self._consensus.try_flush()
             await self._mark_reached()
 
     async def _mark_reached(self) -> None:
-        if (index := self._context.consensus.durable_index) > self._reached:
+        if (index := self._consensus.durable_index) > self._reached:
             self._reached = index
-            mark = partial(mark_reached, self._bricks(), self._context.locations.identity.group, index)
+            mark = partial(mark_reached, self._bricks(), self._locations.identity.group, index)
             with trio.move_on_after(_MARK_S_MAX):
                 await trio.to_thread.run_sync(mark, abandon_on_cancel=True, limiter=self._marking)
 
@@ -124,7 +142,7 @@ class Checkpointer:
         self._wanted_changed.set()
 
     def _is_outdated(self) -> bool:
-        return self.oldest is not None and self._oldest < self._wanted <= self._context.consensus.applied
+        return self.oldest is not None and self._oldest < self._wanted <= self._consensus.applied
 
     async def advance(self) -> None:
         """Take the checkpoints that advance_to() requests, until canceled."""
@@ -133,32 +151,32 @@ class Checkpointer:
     async def _advance_when_wanted(self) -> None:
         while self.oldest is None or self._oldest >= self._wanted:
             await self._wanted_changed.wait()
-        size = await trio.to_thread.run_sync(copy_bytes, self._context.data_dir.store)
+        size = await trio.to_thread.run_sync(copy_bytes, self._data_dir.store)
         await trio.sleep(max(_EARLY_S_MIN, size / _EARLY_BYTES_PER_S))
         if self._is_outdated():
             await self.take()
 
     def log_needed_from(self, durable: LogIndex) -> LogIndex:
         """Return the index from which the log must be kept, given that the state store needs it from `durable`."""
-        if not (self._retains and self._context.consensus.alone and self._context.locations.identity.bricks):
+        if not (self._retains and self._consensus.alone and self._locations.identity.bricks):
             return durable
         return LogIndex(0) if self._newest is None else min(durable, self._newest.applied)
 
     async def take(self) -> None:
         """Write a checkpoint, unless the newest one is current and intact. Raises DwError."""
         async with self._lock:
-            await self._context.consensus.flush()
-            size = await trio.to_thread.run_sync(copy_bytes, self._context.data_dir.store)
+            await self._consensus.flush()
+            size = await trio.to_thread.run_sync(copy_bytes, self._data_dir.store)
             await self._write(_WRITE_S_MIN + size * (self._copies() + 1) / _BYTES_PER_S_MIN, throttled=True)
 
     async def at_stop(self) -> None:
         """Write a final checkpoint if that is quick. A failure is logged, because the stop itself is clean."""
-        limit = _STOP_BYTES_MAX if self._context.consensus.alone else _STOP_BYTES_MAX_WITH_PEERS
+        limit = _STOP_BYTES_MAX if self._consensus.alone else _STOP_BYTES_MAX_WITH_PEERS
         await self._mark_reached()
         try:
-            if not self._context.metadata.state.exists:
+            if not self._metadata.state.exists:
                 return
-            if copy_bytes(self._context.data_dir.store) > limit:
+            if copy_bytes(self._data_dir.store) > limit:
                 _log.info("no checkpoint is written at this stop: the state store exceeds %d MiB", limit // MIB)
                 return
             await self._write(_STOP_S_MAX, throttled=False)
@@ -173,9 +191,9 @@ class Checkpointer:
 
             async def step() -> None:
                 nonlocal retry_at
-                for path in () if self._context.locations.identity.group else set(self._bricks()) - claimed:
+                for path in () if self._locations.identity.group else set(self._bricks()) - claimed:
                     with suppress(OSError):  # the brick has just gone, or another process has marked it
-                        claim = partial(claim_brick, path, self._context.locations.identity.volume)
+                        claim = partial(claim_brick, path, self._locations.identity.volume)
                         claims.enter_context(await trio.to_thread.run_sync(claim, abandon_on_cancel=True))
                         claimed.add(path)
                 await next_tick(_POLL_S)
@@ -194,48 +212,48 @@ class Checkpointer:
 
     def _is_log_long(self) -> bool:
         """Return whether the retained log calls for a checkpoint, and decide whether to go on retaining it."""
-        data_dir = self._context.data_dir
+        data_dir = self._data_dir
         try:
             limit = max(_LOG_BYTES_MIN, data_dir.store.stat().st_size)
             length, free = data_dir.wal_bytes(), shutil.disk_usage(data_dir.path).free
         except (OSError, StoreFailed):
             return False  # the next scheduled checkpoint reports it
         self._retains = length <= _LOG_FACTOR_MAX * limit and free >= _FREE_BYTES_MIN
-        return self._context.consensus.alone and length > limit and bool(self._context.locations.identity.bricks)
+        return self._consensus.alone and length > limit and bool(self._locations.identity.bricks)
 
     def _current_layout(self) -> object:
         """Return what a recovery from the bricks must not miss: the bricks, version, members, addresses and moves."""
-        nodes = [(node.id, node.address) for node in self._context.metadata.state.nodes() if node.is_present]
-        table = self._context.metadata.state.partitions
+        nodes = [(node.id, node.address) for node in self._metadata.state.nodes() if node.is_present]
+        table = self._metadata.state.partitions
         # Without peers, the only other copy of a partition that has just moved is in a checkpoint of its former group.
-        moves = self._context.consensus.alone and {
+        moves = self._consensus.alone and {
             partition.id: partition.group
             for partition in table.by_id.values()
             if partition.generation and (partition.group or partition.is_visible)
         }
         return (
-            self._context.locations.identity,
+            self._locations.identity,
             nodes,
-            self._context.buckets.present,
+            self._buckets.present,
             moves,
         )
 
     def _bricks(self) -> list[Path]:
-        locations, online = self._context.locations, self._context.segments.bricks
+        locations, online = self._locations, self._segments.bricks
         return [locations.path(location.id) for location in locations.identity.bricks if location.id in online]
 
     def _copies(self) -> int:
         """Return one more than the number of brick failures that the strongest protection mode tolerates."""
-        policies = [policy.protection.m for _, policy in self._context.metadata.state.policies() if policy.protection]
-        return 1 + max([self._context.locations.identity.protection.m, *policies])
+        policies = [policy.protection.m for _, policy in self._metadata.state.policies() if policy.protection]
+        return 1 + max([self._locations.identity.protection.m, *policies])
 
     async def _write(self, timeout_s: float, *, throttled: bool) -> None:
-        context, layout, finished = self._context, self._current_layout(), threading.Event()
-        identity, bricks, copies, newest = context.locations.identity, self._bricks(), self._copies(), self._newest
+        layout, finished = self._current_layout(), threading.Event()
+        identity, bricks, copies, newest = self._locations.identity, self._bricks(), self._copies(), self._newest
         if not identity.bricks:
             self._retains, self._layout = False, layout
             return
-        is_current = newest is not None and newest.applied == context.consensus.statistics().durable
+        is_current = newest is not None and newest.applied == self._consensus.statistics().durable
         is_current = is_current and self._is_complete and layout == self._layout and not self._is_outdated()
 
         def write() -> list[str]:
@@ -249,7 +267,7 @@ class Checkpointer:
                     if sum(checkpoint.is_intact() for checkpoint in held) >= max(1, min(copies, len(bricks))):
                         return []
                 is_finished = finished.is_set if throttled else None
-                self._newest, failures = write_checkpoint(context.data_dir.store, identity, bricks, copies, is_finished)
+                self._newest, failures = write_checkpoint(self._data_dir.store, identity, bricks, copies, is_finished)
                 self._oldest = _oldest_index(find_checkpoints(bricks, identity))
                 return failures
             finally:
@@ -263,6 +281,6 @@ class Checkpointer:
         finally:
             finished.set()
         self._is_complete, self._layout = not failures, layout
-        await context.consensus.release_log()
+        await self._consensus.release_log()
         if failures:
             raise StoreFailed(f"the checkpoint has fewer than {copies} copies: {'; '.join(failures)}")

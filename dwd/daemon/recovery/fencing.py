@@ -64,7 +64,7 @@ def running_peers(data: Path, peers: Mapping[NodeId, str]) -> set[NodeId]:
     if not peers:
         return set()
     try:
-        credentials = ClusterDirectory(data).credentials()
+        credentials = ClusterDirectory(data).credentials(run=b"", histories=None)
     except (CorruptIdentity, NotTrusted):
         credentials = None
     return trio.run(_running_peers, credentials, peers)

@@ -12,11 +12,12 @@ from typing import Final
 import msgspec
 import trio
 
-from dwd.daemon.feature import FeatureContext
+from dwd.daemon.peering import Peering
 from dwd.daemon.recovery.checkpointing import Checkpointer
 from dwd.model.display import shown_bytes
 from dwd.model.errors import DwError, NotLeader
 from dwd.model.ids import LogIndex, NodeId
+from dwd.storage.consensus.consensus import Consensus
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.waiting import Wakeup
@@ -41,9 +42,10 @@ _log = logging.getLogger("dwd.daemon")
 class RecoveryHold:
     """One replica's part of the hold (dwd.storage.maintenance.garbage_holds.RecoveryPoints)."""
 
-    def __init__(self, context: FeatureContext, checkpointer: Checkpointer | None) -> None:
+    def __init__(self, peering: Peering, consensus: Consensus, checkpointer: Checkpointer | None) -> None:
         """`checkpointer` is None if checkpoints are disabled."""
-        self._context = context
+        self._peering = peering
+        self._consensus = consensus
         self._checkpointer = checkpointer
         self._oldest: dict[NodeId, LogIndex] = {}  # as the other members have reported it
         self._wanted = LogIndex(0)  # the newest death among the segments that were retained or released
@@ -53,15 +55,15 @@ class RecoveryHold:
         self._released_segments = 0
 
     def _own_oldest(self) -> LogIndex:
-        durable = self._context.consensus.durable_index
+        durable = self._consensus.durable_index
         checkpoint = None if self._checkpointer is None else self._checkpointer.oldest
         return durable if checkpoint is None else min(durable, checkpoint)
 
     def _peers(self) -> list[NodeId]:
         """Return the other members that have a state and are online. The shards of an offline node stay in place."""
-        consensus = self._context.consensus
+        consensus = self._consensus
         peers = consensus.members.members.difference({consensus.node_id}, consensus.members.witnesses)
-        return [node for node in peers if self._context.peering.is_connected(node)]
+        return [node for node in peers if self._peering.is_connected(node)]
 
     def oldest(self) -> LogIndex:
         """Return the index of the oldest state that any member may be recovered from."""
@@ -75,7 +77,7 @@ class RecoveryHold:
 
     async def release(self, segments: int, newest: LogIndex) -> None:
         """Prepare for the removal of segments that are still needed, the last of which died at `newest`."""
-        consensus = self._context.consensus
+        consensus = self._consensus
         if newest > consensus.durable_index:
             await consensus.try_flush()
         if newest > self.oldest():
@@ -114,7 +116,7 @@ class RecoveryHold:
         request = OldestStateRequest(wanted=self._wanted, released=self._released)
         try:
             with trio.fail_after(_REPLY_S_MAX):
-                raw = await self._context.peering.others.run_on_node(
+                raw = await self._peering.others.run_on_node(
                     node, NODE_OLDEST_STATE.name, msgspec.msgpack.encode(request)
                 )
             self._oldest[node] = LogIndex(decode_report(NODE_OLDEST_STATE, msgspec.Raw(raw)).oldest)

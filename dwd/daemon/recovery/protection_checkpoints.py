@@ -6,7 +6,7 @@ import attrs
 import msgspec
 import trio
 
-from dwd.daemon.feature import FeatureContext, Task
+from dwd.daemon.feature import Task
 from dwd.model.errors import DwError
 from dwd.model.units import MIB
 from dwd.operations.backup.core.document_rules import USERS
@@ -19,6 +19,7 @@ from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.protection_commands import PutDocument
 from dwd.statemachine.schema.retention_commands import PlaceHold, Retain
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.runtime.background import Attempt, run_loop
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.admin.audit import DIRECTORY_ADD
@@ -53,7 +54,7 @@ def _protects(operation: Operation) -> bool:
 class ProtectionCheckpoints:
     """Takes a checkpoint before such a command returns, and soon after a change from another node or region."""
 
-    _context: FeatureContext
+    _data_dir: DataDirectory
     _take: Task
     _changes: int = 0
     _saved: int = 0  # the changes that a checkpoint includes
@@ -89,7 +90,7 @@ class ProtectionCheckpoints:
         await trio.sleep(await self._size() / _BYTES_PER_S)
 
     async def _size(self) -> int:
-        return await trio.to_thread.run_sync(copy_bytes, self._context.data_dir.store)
+        return await trio.to_thread.run_sync(copy_bytes, self._data_dir.store)
 
     async def _save(self) -> None:
         if (changes := self._changes) > self._saved:

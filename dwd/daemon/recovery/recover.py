@@ -504,7 +504,7 @@ def _upload(
         for group in sorted(directories, reverse=True):  # the target of a move before its source
             path = directories[group] / data_dir.store.relative_to(data_dir.path)
             with closing(SqliteStore.open(path, identity.volume)):
-                bucket.checkpoints(group).upload(path, replace(identity, group=group), None)
+                bucket.checkpoints(group).upload(path, replace(identity, group=group), None, before_seal=lambda: None)
     except DwError as failure:
         return [f"no checkpoint was uploaded: {failure}"]
     return []

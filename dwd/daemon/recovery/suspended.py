@@ -8,7 +8,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dwd.daemon.feature import FeatureContext
+from dwd.cluster.users import Users
 from dwd.model.errors import NameTaken, NotFound, Refusal
 from dwd.model.limits import JOBS_MAX, USERS_MAX
 from dwd.model.secret_arguments import without_secrets
@@ -17,7 +17,10 @@ from dwd.monitoring.alerting.core.receivers import RECEIVERS_MAX, Receiver
 from dwd.operations.backup.core.document_rules import RECEIVERS, SCHEDULES, SINKS, USERS, suspended_kind
 from dwd.operations.scheduler.core.jobs import Job, next_regular
 from dwd.security.audit.core.settings import SINKS_MAX, Sink
+from dwd.security.audit.trail import AuditTrail
+from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.metadata.documents import Documents
+from dwd.storage.metadata.metadata import Metadata
 from dwd.wire import health, metrics_node
 from dwd.wire.admin import backup as wire
 from dwd.wire.admin.overview import ProtectionRow
@@ -52,13 +55,16 @@ class _Item:
 class Suspended:
     """The service behind `dwd suspended`. Coroutines raise Unreachable without a leader."""
 
-    def __init__(self, context: FeatureContext) -> None:
+    def __init__(self, locations: BrickLocations, metadata: Metadata, users: Users, trail: AuditTrail) -> None:
         def kind(name: str, schema: type[_T], limit: int, describe: Callable[[_T], str]) -> _Kind[msgspec.Struct]:
-            active = Documents(context.metadata, name, schema, limit)
-            suspended = Documents(context.metadata, suspended_kind(name), schema, limit)
+            active = Documents(metadata, name, schema, limit)
+            suspended = Documents(metadata, suspended_kind(name), schema, limit)
             return cast("_Kind[msgspec.Struct]", _Kind(active, suspended, describe))  # it only gets its own documents
 
-        self._context = context
+        self._locations = locations
+        self._metadata = metadata
+        self._users = users
+        self._trail = trail
         self._kinds = {
             "user": kind(USERS, User, USERS_MAX, _describe_user),
             "schedule": kind(SCHEDULES, Job, JOBS_MAX, lambda job: shlex.join(without_secrets(job.command))),
@@ -74,7 +80,7 @@ class Suspended:
                 yield _Item(kind, key, document, row)
 
     async def _select(self, request: wire.SuspendedRequest) -> list[_Item]:
-        await self._context.metadata.refresh()
+        await self._metadata.refresh()
         items = [
             item
             for item in self._items()
@@ -86,7 +92,7 @@ class Suspended:
 
     async def show(self) -> wire.SuspendedReport:
         """List what is suspended."""
-        await self._context.metadata.refresh()
+        await self._metadata.refresh()
         return wire.SuspendedReport(items=tuple(item.row for item in self._items()))
 
     async def resume(self, request: wire.SuspendedResumeRequest) -> wire.SuspendedReport:
@@ -102,7 +108,7 @@ class Suspended:
         return wire.SuspendedReport(items=rows, dry_run=request.dry_run)
 
     def _prepared(self, item: _Item, request: wire.SuspendedResumeRequest) -> msgspec.Struct:
-        document, users, row = item.document, self._context.admin.users, item.row
+        document, users, row = item.document, self._users, item.row
         if item.kind.active.get(item.key) is not None:
             raise NameTaken(
                 f"{row.kind} {row.name!r} already exists; remove it, or run `dwd suspended rm {row.kind} {row.name}`"
@@ -117,13 +123,12 @@ class Suspended:
             return replace(document, credentials=kept)
         if isinstance(document, Job):
             node, due = (
-                document.node and self._context.locations.identity.node,
+                document.node and self._locations.identity.node,
                 next_regular(document, int(users.now())),
             )
             return replace(document, node=node, due=due, started=0, runner=0, attempts=0, last_success=None, runs=())
         if isinstance(document, Sink):
-            for policy in self._context.audit.policies:
-                policy(document)
+            self._trail.check_change(document)
         return document
 
     async def remove(self, request: wire.SuspendedRequest) -> wire.SuspendedReport:

@@ -1,1 +1,1 @@
-"""Construction of a node's services, with one module for each feature."""
+"""Construction of a node's services: root.py and group.py, their shared builders, and one module for each feature."""

@@ -5,7 +5,9 @@ from functools import cache
 from typing import TypeVar
 
 from dwd.cluster.voter_choice import VOTERS_MAX
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.codec.encryption import SecretKey
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.model.errors import NotServed, Unreachable
 from dwd.monitoring.alerting.commands import AlertCommands
 from dwd.monitoring.alerting.dispatcher import Dispatcher
@@ -20,10 +22,16 @@ from dwd.monitoring.alerting.settings import RECEIVERS, RULES, AlertSettings
 from dwd.monitoring.alerting.setup_commands import SetupCommands
 from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import BoundAdminCommand, bind
+from dwd.servers.admin.services import AdminServices
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.protection_commands import PutDocument
-from dwd.system.host.data_dir import ALERTS
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.segments.segments import Segments
+from dwd.system.host.data_dir import ALERTS, DataDirectory
 from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.admin import alerts as commands_alerts
 from dwd.wire.admin.command import AdminCommand, Request
@@ -35,10 +43,20 @@ _ReportT = TypeVar("_ReportT", bound=Report)
 _ELECTION_S = 3.0  # until then, polling all nodes would only delay an election
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    volume_key: SecretKey | None,
+    peering: Peering,
+    consensus: Consensus,
+    metadata: Metadata,
+    segments: Segments,
+    mounts: Mounts,
+    admin: AdminServices,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    engine = _engine(context)
-    replica, peers, consensus = engine.replica, engine.peers, context.consensus
+    engine = _engine(data_dir, locations, volume_key, peering, consensus, metadata, segments, mounts, admin)
+    replica, peers = engine.replica, engine.peers
     commands, setup = AlertCommands(replica, engine), SetupCommands(engine.settings, replica, engine.dispatcher)
     reports = AlertReports(replica, engine.dispatcher)
 
@@ -90,30 +108,40 @@ def connect(context: FeatureContext) -> Feature:
     )
 
 
-def _defers(context: FeatureContext) -> bool:
+def _defers(peering: Peering, consensus: Consensus, segments: Segments) -> bool:
     """Return whether a dormant node leaves alerts to others. Only the first few stand in if all voters are lost."""
-    members = context.consensus.members
-    if not context.segments.brick_set.is_presuming:
+    members = consensus.members
+    if not segments.brick_set.is_presuming:
         return False
-    is_reserve = context.consensus.node_id in members.learners[:VOTERS_MAX]
-    return not is_reserve or any(map(context.peering.is_connected, filter(members.may_lead, members.voters)))
+    is_reserve = consensus.node_id in members.learners[:VOTERS_MAX]
+    return not is_reserve or any(map(peering.is_connected, filter(members.may_lead, members.voters)))
 
 
-def _engine(context: FeatureContext) -> Engine:
-    identity, admin, consensus = context.locations.identity, context.admin, context.consensus
-    replica = Replica(StateFile(context.data_dir.path / ALERTS, context.key), SystemClock())
+def _engine(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    volume_key: SecretKey | None,
+    peering: Peering,
+    consensus: Consensus,
+    metadata: Metadata,
+    segments: Segments,
+    mounts: Mounts,
+    admin: AdminServices,
+) -> Engine:
+    identity = locations.identity
+    replica = Replica(StateFile(data_dir.path / ALERTS, volume_key), SystemClock())
     observer = Observer(identity.node, admin.health, admin.metrics_collector.readings, lambda: consensus.leads)
     return Engine(
-        settings=AlertSettings(context.metadata, replica, context.files.mounts.loaded.is_set),
+        settings=AlertSettings(metadata, replica, mounts.loaded.is_set),
         replica=replica,
         observer=observer,
         peers=Peers(
-            metadata=context.metadata,
+            metadata=metadata,
             replica=replica,
             observer=observer,
-            is_witness=cache(lambda: context.peering.is_witness),  # it may read a file
-            defers=lambda: _defers(context),
-            call_node=context.peering.others.run_on_node,
+            is_witness=cache(lambda: peering.is_witness),  # it may read a file
+            defers=lambda: _defers(peering, consensus, segments),
+            call_node=peering.others.run_on_node,
         ),
         dispatcher=Dispatcher(
             node=identity.node,

@@ -9,7 +9,7 @@ import msgspec
 import trio
 
 from dwd.codec.sealed_value import seal_value, unseal_value
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.model.errors import CorruptIdentity, FormatTooNew
 from dwd.monitoring.anomaly.core.baseline import HOUR_S, Baseline
 from dwd.monitoring.anomaly.monitor import AnomalyMonitor
@@ -17,10 +17,15 @@ from dwd.monitoring.anomaly.pinning import AnomalyResponder
 from dwd.monitoring.history import SAMPLE_S
 from dwd.monitoring.sources import MonitoringSource
 from dwd.servers.admin.server import bind
-from dwd.system.host.data_dir import BASELINES
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.maintenance.guarded_clock import GuardedClock
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import BASELINES, DataDirectory
 from dwd.system.host.durable_files import read_small, replace_file
 from dwd.system.runtime.background import run_periodic
 from dwd.wire.admin import anomalies as commands
+from dwd.wire.admin.group_statistics import GroupStatistics
 
 _MAGIC: Final = b"dwfs-bas"
 _VERSION: Final = 1
@@ -44,12 +49,19 @@ def _load(path: Path) -> dict[str, Baseline]:
         return {}
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    consensus: Consensus,
+    metadata: Metadata,
+    mounts: Mounts,
+    clock: GuardedClock,
+    group_statistics: dict[int, GroupStatistics],
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    path, consensus = context.data_dir.path / BASELINES, context.consensus
-    monitor = AnomalyMonitor(context.metadata.state, context.files.mounts.measures, time.time)
+    path = data_dir.path / BASELINES
+    monitor = AnomalyMonitor(metadata.state, mounts.measures, time.time)
     monitor.restore(_load(path))
-    responder = AnomalyResponder(context.metadata, monitor, context.clock)
+    responder = AnomalyResponder(metadata, monitor, clock)
     consensus.on_applied.append(monitor.applied)
     consensus.on_replaced.append(monitor.replaced)
 
@@ -67,7 +79,7 @@ def connect(context: FeatureContext) -> Feature:
         async def step() -> None:
             nonlocal saved
             monitor.add_groups(
-                {group: part.changes for group, part in context.group_statistics.items() if part.changes}
+                {group: statistics.changes for group, statistics in group_statistics.items() if statistics.changes}
             )
             monitor.sample()
             if trio.current_time() - saved >= HOUR_S:

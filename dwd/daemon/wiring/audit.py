@@ -1,6 +1,9 @@
 """Wiring of the audit log, security monitoring and SIEM export."""
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.cluster.users import Users
+from dwd.codec.encryption import SecretKey
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.monitoring.sources import MonitoringSource
 from dwd.security.audit.activity import ActivityMonitor
 from dwd.security.audit.anchors import Anchors, anchor_documents
@@ -9,22 +12,35 @@ from dwd.security.audit.forwarder import Forwarder
 from dwd.security.audit.io.directory import AuditDirectory
 from dwd.security.audit.io.sink_connections import SinkConnections
 from dwd.security.audit.reports import AuditReports
+from dwd.security.audit.trail import AuditTrail
 from dwd.security.audit.writer import AuditWriter
 from dwd.servers.admin.server import BoundAdminCommand, bind
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.protection_commands import PutDocument
-from dwd.system.host.data_dir import AUDIT
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import AUDIT, DataDirectory
 from dwd.wire.admin import audit as commands_audit
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    volume_key: SecretKey | None,
+    peering: Peering,
+    consensus: Consensus,
+    metadata: Metadata,
+    users: Users,
+    trail: AuditTrail,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    trail, metadata, users, identity = context.audit, context.metadata, context.admin.users, context.locations.identity
-    store = AuditDirectory(context.data_dir.path / AUDIT, f"dwfs/{identity.volume.hex()}/{identity.node}", context.key)
+    identity = locations.identity
+    store = AuditDirectory(data_dir.path / AUDIT, f"dwfs/{identity.volume.hex()}/{identity.node}", volume_key)
     writer = AuditWriter(trail, store, anchor_documents(metadata).get)
-    anchors = Anchors(metadata, identity.node, trail, writer)
     forwarder = Forwarder(trail, writer, store, SinkConnections())
+    anchors = Anchors(metadata, identity.node, trail, writer, needed_from=forwarder.needed_from)
     activity = ActivityMonitor(trail, metadata, users, identity.node)
     reports = AuditReports(trail, writer, anchors, forwarder)
     commands = AuditCommands(
@@ -35,10 +51,8 @@ def connect(context: FeatureContext) -> Feature:
         writer=writer,
         anchors=anchors,
         forwarder=forwarder,
-        call_node=context.peering.others.run_on_node,
+        call_node=peering.others.run_on_node,
     )
-    anchors.needed_from = forwarder.needed_from
-    trail.logins.owner_of = lambda access_key: found[0].name if (found := users.find(access_key)) else ""
 
     def settings_changed(*_: object) -> None:
         forwarder.sinks_changed()
@@ -50,8 +64,8 @@ def connect(context: FeatureContext) -> Feature:
         elif command.operation.kind in {"audit settings", "audit sinks"}:
             settings_changed()
 
-    context.consensus.on_applied.append(applied)
-    context.consensus.on_replaced.append(settings_changed)
+    consensus.on_applied.append(applied)
+    consensus.on_replaced.append(settings_changed)
     return Feature(
         commands=(*_served(commands), bind(commands_audit.AUDIT_SUBMIT, lambda request, _: activity.submit(request))),
         peer_commands=(bind(commands_audit.VERIFY_NODE, lambda _, show: commands.verify_node(show)),),

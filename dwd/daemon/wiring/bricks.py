@@ -37,26 +37,28 @@ _CallNode: TypeAlias = Callable[[NodeId, str, bytes], Awaitable[bytes]]
 
 
 def connect(services: AdminServices, call_node: _CallNode) -> Feature:
-    """Return the feature's commands."""
-    bricks, replacer, placement, scrubber = (
-        services.bricks,
-        services.brick_replacer,
-        services.questions,
-        services.scrubber,
+    """Return the feature of the root group, which alone changes the set of bricks."""
+    bricks, replacer = services.bricks, services.brick_replacer
+    return connect_group(services).with_commands(
+        bind(commands_bricks.BRICK_ADD, partial(_add_brick, bricks)),
+        bind(commands_bricks.BRICK_DRAIN, partial(_drain, bricks)),
+        bind(commands_bricks.BRICK_WEIGH, partial(_weigh, bricks)),
+        bind(commands_bricks.BRICK_REPLACE, partial(_replace_on_node, replacer, call_node)),
+        bind(
+            commands_bricks.BRICK_REMOVE,
+            lambda request, _: replacer.remove(BrickId(request.id), force=request.force, dry_run=request.dry_run),
+        ),
     )
+
+
+def connect_group(services: AdminServices) -> Feature:
+    """Return the commands that every group serves for its own data."""
+    bricks, placement, scrubber = services.bricks, services.placement_reports, services.scrubber
     return Feature(
         commands=(
             bind(commands_bricks.BRICK_LS, lambda _, __: bricks.list()),
-            bind(commands_bricks.BRICK_ADD, partial(_add_brick, bricks)),
-            bind(commands_bricks.BRICK_DRAIN, partial(_drain, bricks)),
-            bind(commands_bricks.BRICK_WEIGH, partial(_weigh, bricks)),
             bind(
                 commands_bricks.BRICK_BALANCE, lambda request, show: bricks.balance(dry_run=request.dry_run, show=show)
-            ),
-            bind(commands_bricks.BRICK_REPLACE, partial(_replace_on_node, replacer, call_node)),
-            bind(
-                commands_bricks.BRICK_REMOVE,
-                lambda request, _: replacer.remove(BrickId(request.id), force=request.force, dry_run=request.dry_run),
             ),
             bind(protection.PROTECT, partial(_protect, services.protection_operations)),
             bind(protection.WHERE, lambda request, show: placement.where(request.path, request.limit, show)),
@@ -119,8 +121,7 @@ async def _replace_on_node(
 async def _replace_for_peer(
     services: AdminServices, request: commands_bricks.BrickReplaceRequest, show: ShowProgress
 ) -> BrickReport:
-    for wake in services.on_use:  # the safety checks need the true state of the other nodes' bricks
-        await wake()
+    await services.wake()  # the safety checks need the true state of the other nodes' bricks
     return await _replace(services.brick_replacer, request, show)
 
 
@@ -190,7 +191,7 @@ def _budget(current: Budget, request: protection.HealSetRequest) -> Budget:
 
 def heal_report(services: AdminServices) -> HealReport:
     """Return the state of this group's healing, draining and rebalancing."""
-    healing, rebalancing, throttle = services.healer.status(), services.mover.status(), services.throttle.status()
+    healing, rebalancing, throttle = services.healer.status(), services.rebalancer.status(), services.throttle.status()
     return HealReport(
         healing=services.status_service.healing(),
         by_margin={str(margin): count for margin, count in healing.by_margin.items()},

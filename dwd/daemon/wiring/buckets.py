@@ -6,7 +6,8 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.feature import Feature
 from dwd.model.display import shown_bytes
 from dwd.model.errors import DwError
 from dwd.model.units import NS_PER_S
@@ -14,13 +15,14 @@ from dwd.monitoring.sources import MonitoringSource
 from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.partition_commands import ActivatePartition
+from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.bricks.io.archived_shards import KEYS_MAX
 from dwd.storage.bricks.io.bucket import BucketBrick
 from dwd.storage.bricks.io.bucket_cache import DiskCache
 from dwd.storage.bricks.io.bucket_traffic import BucketTraffic
+from dwd.storage.maintenance.throttle import BackgroundThrottle
 from dwd.storage.segments.segments import Segments
-from dwd.system.host.data_dir import CACHE
 from dwd.system.runtime.background import run_loop
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.overview import ProtectionRow
@@ -115,24 +117,27 @@ class _BucketMonitor:
         return failure.cause if failure and failure.last - failure.first >= _REPORTED_AFTER_S else ""
 
 
-def connect(context: FeatureContext, traffic: BucketTraffic) -> Feature:
+def relist_on_arrival(bricks: Bricks, command: Command, _: Outcome) -> None:
+    """List the objects of a partition that has arrived, and migrate its data if necessary."""
+    if type(command.operation) is ActivatePartition and bricks.bucket is not None:
+        bricks.renew(bricks.bucket)
+
+
+def connect(
+    options: ServeOptions,
+    segments: Segments,
+    throttle: BackgroundThrottle,
+    buckets: Buckets,
+    traffic: BucketTraffic,
+    cache: DiskCache,
+) -> Feature:
     """Return the feature's tasks and reports."""
-    cache = DiskCache(context.data_dir.path / CACHE, context.options.cache_bytes)
-    context.segments.bucket_reader.cache = cache if cache.limit else None
-    bricks = context.segments.brick_set
 
     def cache_limit() -> int:
-        return context.options.cache_bytes // context.admin.throttle.sharers()
+        return options.cache_bytes // throttle.sharers()
 
-    def applied(command: Command, _: Outcome) -> None:
-        """List the objects of a partition that has arrived, and migrate its data if necessary."""
-        if type(command.operation) is ActivatePartition and bricks.bucket is not None:
-            bricks.renew(bricks.bucket)
-
-    if context.locations.identity.group:
-        context.consensus.on_applied.append(applied)
-    monitor = _BucketMonitor(context.buckets, context.segments, traffic, cache, cache_limit)
+    monitor = _BucketMonitor(buckets, segments, traffic, cache, cache_limit)
     return Feature(
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
-        tasks=(context.segments.bucket_reader.run, monitor.trim, monitor.probe_protection),
+        tasks=(segments.bucket_reader.run, monitor.trim, monitor.probe_protection),
     )

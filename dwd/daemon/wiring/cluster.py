@@ -8,6 +8,7 @@ import msgspec
 import trio
 
 from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.model.errors import NotLeader, Unreachable
 from dwd.servers.admin.leader_proxy import routed
 from dwd.servers.admin.server import BoundAdminCommand, bind
@@ -15,6 +16,7 @@ from dwd.servers.admin.services import ClusterServices
 from dwd.wire.admin import cluster as commands_cluster
 from dwd.wire.admin.ca import CA_ROTATE, CA_STATUS, AuthorityReport
 from dwd.wire.admin.protocol import Progress
+from dwd.wire.admin.recovery import NODE_SET_ADDRESS
 from dwd.wire.admin.reports import (
     Report,
 )
@@ -24,7 +26,7 @@ _ROTATION_POLL_S: Final = 0.3
 
 
 def connect(services: ClusterServices) -> Feature:
-    """Return the feature's commands."""
+    """Return the feature of the root group."""
     cluster, nodes, rotator = services.cluster, services.nodes, services.ca_rotator
     ca_status = bind(CA_STATUS, lambda _, __: rotator.status())
 
@@ -36,10 +38,7 @@ def connect(services: ClusterServices) -> Feature:
             bind(
                 commands_cluster.TOKEN_CREATE, lambda request, _: cluster.create_token(request.listen, request.expires)
             ),
-            bind(
-                commands_cluster.READ_LEVEL,
-                lambda request, show: services.read_levels.set(request.path, request.level, show),
-            ),
+            _read_level(services),
             bind(commands_cluster.NODE_LS, lambda _, __: nodes.show()),
             bind(
                 commands_cluster.NODE_DRAIN,
@@ -56,6 +55,23 @@ def connect(services: ClusterServices) -> Feature:
             ca_status,
         ),
         wrap=wrap,
+    )
+
+
+def connect_group(services: ClusterServices) -> Feature:
+    """Return the feature of another group."""
+    return Feature(commands=(_read_level(services),))
+
+
+def connect_addresses(peering: Peering) -> Feature:
+    """Return the command that changes the address of a node."""
+    return Feature(commands=(bind(NODE_SET_ADDRESS, lambda request, _: peering.set_address(request)),))
+
+
+def _read_level(services: ClusterServices) -> BoundAdminCommand:
+    return bind(
+        commands_cluster.READ_LEVEL,
+        lambda request, show: services.read_levels.set(request.path, request.level, show),
     )
 
 

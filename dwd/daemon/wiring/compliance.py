@@ -5,12 +5,17 @@ from functools import partial
 
 import msgspec
 
-from dwd.daemon.feature import Feature, FeatureContext
-from dwd.daemon.ownership import Ownership
+from dwd.cluster.users import Users
+from dwd.codec.encryption import SecretKey
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.daemon.wiring import mount_audit
-from dwd.daemon.wiring.compliance_evidence import providers
+from dwd.daemon.wiring.compliance_evidence import EvidenceSources
+from dwd.monitoring.health import Health
 from dwd.monitoring.sources import MonitoringSource
-from dwd.security.audit.mount_access import AccessRecorder
+from dwd.partitions.groups import Groups
+from dwd.security.audit.mount_access import AccessRecorder, MountAuditing
+from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance.commands import ComplianceCommands
 from dwd.security.compliance.core.rules import GRANTED_COMMANDS
 from dwd.security.compliance.enforcement import Enforcer
@@ -19,37 +24,48 @@ from dwd.security.compliance.monitor import ComplianceMonitor
 from dwd.security.compliance.storage_tls import StorageTls
 from dwd.security.compliance.survey import Survey
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
-from dwd.system.net.s3_session import endpoint_tls_problem
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire.admin import compliance as commands_compliance
+from dwd.wire.admin.group_statistics import GroupStatistics
 from dwd.wire.admin.protocol import decode_arguments
 from dwd.wire.admin.reports import Report
 
 
-def connect(context: FeatureContext, features: Sequence[Feature], ownership: Ownership | None) -> list[Feature]:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    volume_key: SecretKey | None,
+    peering: Peering,
+    consensus: Consensus,
+    metadata: Metadata,
+    mounts: Mounts,
+    auditing: MountAuditing,
+    users: Users,
+    node_health: Health,
+    trail: AuditTrail,
+    groups: Groups,
+    group_statistics: dict[int, GroupStatistics],
+    enforcer: Enforcer,
+    storage: StorageTls,
+    recorder: AccessRecorder,
+    features: Sequence[Feature],
+) -> list[Feature]:
     """Return the other features, which supply evidence, between a check that must precede them and this feature."""
-    trail, users, gate, identity = (
-        context.audit,
-        context.admin.users,
-        context.files.mounts.gate,
-        context.locations.identity,
-    )
-    enforcer = Enforcer(context.metadata, trail)
-    storage = StorageTls(
-        metadata=context.metadata,
-        enforcer=enforcer,
-        database_problem="" if ownership is None else ownership.tls_problem(),
-        endpoint_problem=endpoint_tls_problem,
-    )
+    identity = locations.identity
     survey = Survey(
         node=identity.node,
-        is_encrypted=context.key is not None,
-        metadata=context.metadata,
+        is_encrypted=volume_key is not None,
+        metadata=metadata,
         trail=trail,
         users=users,
-        mounts=context.files.mounts,
+        mounts=mounts,
         storage=storage,
-        auditing=context.files.auditing,
-        call_node=context.peering.others.run_on_node,
+        auditing=auditing,
+        call_node=peering.others.run_on_node,
     )
     commands = ComplianceCommands(
         volume=identity.volume.hex(),
@@ -57,17 +73,12 @@ def connect(context: FeatureContext, features: Sequence[Feature], ownership: Own
         users=users,
         enforcer=enforcer,
         survey=survey,
-        providers=providers(context, features),
+        providers=EvidenceSources(
+            data_dir, metadata, users, node_health, trail, group_statistics, features
+        ).providers(),
         libraries=libraries,
     )
     monitor = ComplianceMonitor(enforcer, survey)
-    trail.policies.append(enforcer.check_audit)
-    trail.required_days = enforcer.audit_days
-    users.check_lifetime, users.access_rules = enforcer.check_lifetime, enforcer.access_rules
-    gate.check, gate.admitted = enforcer.check_client, enforcer.admitted
-    context.buckets.check_new = storage.check_new_bucket
-    recorder = AccessRecorder(context.metadata, trail, users, context.files.auditing)
-    enforcer.objection = recorder.objection
     compliance = Feature(
         commands=(
             bind(commands_compliance.COMPLIANCE_ENABLE, lambda request, _: commands.enable(request)),
@@ -84,8 +95,13 @@ def connect(context: FeatureContext, features: Sequence[Feature], ownership: Own
         monitoring=MonitoringSource(monitor.symptoms, monitor.readings, monitor.rows),
         tasks=(storage.run,),
     )
-    at_start = () if context.data_dir.in_cluster else (storage.check,)  # a cluster node's state may still be outdated
-    return [Feature(at_start=at_start), *features, compliance, mount_audit.connect(context, recorder, survey)]
+    at_start = () if data_dir.in_cluster else (storage.check,)  # a cluster node's state may still be outdated
+    return [
+        Feature(at_start=at_start),
+        *features,
+        compliance,
+        mount_audit.connect(consensus, metadata, mounts, trail, groups, recorder, survey),
+    ]
 
 
 def _with_grant(enforcer: Enforcer, recorder: AccessRecorder, command: BoundAdminCommand) -> BoundAdminCommand:

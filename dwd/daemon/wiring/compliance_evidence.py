@@ -6,20 +6,26 @@ from typing import Final, Literal, TypeVar
 import attrs
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext, run_command
+from dwd.cluster.users import Users
+from dwd.daemon.feature import Feature, run_command
 from dwd.model.units import DAY_S
+from dwd.monitoring.health import Health
 from dwd.monitoring.slo.core.evidence import verdict
 from dwd.monitoring.slo.core.months import month_of
 from dwd.operations.backup.source import latest_backup
 from dwd.security.audit.forwarder import LAG_S_MAX
+from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance.core.html_report import timestamp
 from dwd.security.compliance.evidence import Observation, Provider, pass_or_fail
 from dwd.security.cve.io.store import latest_scan
 from dwd.security.posture.io.store import latest_report
 from dwd.statemachine.schema import retention_rows
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire import health
 from dwd.wire.admin import audit, drills, slo
 from dwd.wire.admin.command import AdminCommand, Request
+from dwd.wire.admin.group_statistics import GroupStatistics
 from dwd.wire.admin.reports import Report
 
 _BACKUP_DAYS_MAX: Final = 7
@@ -31,39 +37,44 @@ _THRESHOLD: Final = "a report counts high severity as a failure, whatever --fail
 ReportT = TypeVar("ReportT", bound=Report)
 
 
-def providers(context: FeatureContext, features: Sequence[Feature]) -> dict[str, Provider]:
-    """Return the providers, by the names that dwd.security.compliance.core.controls uses."""
-    sources = _Sources(context, features)
-    return {
-        "audit-integrity": sources.audit_integrity,
-        "authentication": sources.authentication,
-        "backup": sources.backup,
-        "cve-scan": sources.cve_scan,
-        "drill": sources.drill,
-        "grants": sources.grants,
-        "health": sources.health,
-        "retention": sources.retention,
-        "security-audit": sources.security_audit,
-        "siem": sources.siem,
-        "slo": sources.service_level,
-    }
-
-
 @attrs.frozen
-class _Sources:
-    _context: FeatureContext
+class EvidenceSources:
+    """The services and features that have the evidence."""
+
+    _data_dir: DataDirectory
+    _metadata: Metadata
+    _users: Users
+    _node_health: Health
+    _trail: AuditTrail
+    _group_statistics: dict[int, GroupStatistics]
     _features: Sequence[Feature]
+
+    def providers(self) -> dict[str, Provider]:
+        """Return the providers, by the names that dwd.security.compliance.core.controls uses."""
+        return {
+            "audit-integrity": self._audit_integrity,
+            "authentication": self._authentication,
+            "backup": self._backup,
+            "cve-scan": self._cve_scan,
+            "drill": self._drill,
+            "grants": self._grants,
+            "health": self._health,
+            "retention": self._retention,
+            "security-audit": self._security_audit,
+            "siem": self._siem,
+            "slo": self._service_level,
+        }
 
     async def _run(self, definition: AdminCommand[Request, ReportT], **arguments: str) -> ReportT:
         return await run_command(self._features, definition, **arguments)
 
     def _recent(self, description: str, unix_time: int, days: int) -> Observation:
-        is_recent = self._context.admin.users.now() - unix_time <= days * DAY_S
+        is_recent = self._users.now() - unix_time <= days * DAY_S
         return pass_or_fail(
             f"{description} is from {timestamp(unix_time)}; it may be {days} days old", passes=is_recent
         )
 
-    async def audit_integrity(self) -> Observation:
+    async def _audit_integrity(self) -> Observation:
         logs = (await self._run(audit.AUDIT_VERIFY)).logs
         states = {row.state for row in logs}
         detail = "; ".join(f"node {row.node}: {row.state}, {row.problem or f'{row.records} records'}" for row in logs)
@@ -71,20 +82,20 @@ class _Sources:
             return Observation("fail", detail)
         return Observation("pass" if logs and states <= {"ok", "acknowledged"} else "unknown", detail or "no logs")
 
-    async def authentication(self) -> Observation:
-        trail = self._context.audit
+    async def _authentication(self) -> Observation:
+        trail = self._trail
         trail.require()
         detail = f"{trail.logins.failures} failed logins counted on this node; {len(trail.logins.blocks())} throttled"
         return pass_or_fail(detail, passes=not trail.problem)
 
-    async def backup(self) -> Observation:
-        if not (latest := latest_backup(self._context.metadata, self._context.admin.users.now())):
+    async def _backup(self) -> Observation:
+        if not (latest := latest_backup(self._metadata, self._users.now())):
             return Observation("fail", "no backup has been made; run `dwd backup create`")
         return self._recent("the latest backup", latest, _BACKUP_DAYS_MAX)
 
-    async def cve_scan(self) -> Observation:
-        now = self._context.admin.users.now()
-        report = (await trio.to_thread.run_sync(latest_scan, self._context.data_dir.path, now)).report
+    async def _cve_scan(self) -> Observation:
+        now = self._users.now()
+        report = (await trio.to_thread.run_sync(latest_scan, self._data_dir.path, now)).report
         if report is None:
             return Observation("unknown", "this node has no vulnerability scan; run `dwd cve scan`")
         if not report.clean:
@@ -97,8 +108,8 @@ class _Sources:
         description = f"the data of the latest scan, which passed with {len(report.vulnerabilities)} vulnerabilities,"
         return self._recent(description, min(report.scanned, report.data_modified or report.scanned), _SCAN_DAYS_MAX)
 
-    async def security_audit(self) -> Observation:
-        report = await trio.to_thread.run_sync(latest_report, self._context.data_dir.path)
+    async def _security_audit(self) -> Observation:
+        report = await trio.to_thread.run_sync(latest_report, self._data_dir.path)
         if report is None or report.audited is None:
             return Observation("unknown", "this node has no security audit; run `dwd security audit`")
         if not report.clean:
@@ -113,7 +124,7 @@ class _Sources:
             f"the latest security audit, which passed{despite}{skipped},", report.audited, _SCAN_DAYS_MAX
         )
 
-    async def drill(self) -> Observation:
+    async def _drill(self) -> Observation:
         if not (rows := (await self._run(drills.DRILL_LS)).drills):
             return Observation("unknown", "this node has no drill report; run `dwd drill run`")
         latest = {row.scenario: row for row in rows}.values()
@@ -123,8 +134,8 @@ class _Sources:
             return Observation("fail", f"the drill's copy recovered, but the volume is at risk: {', '.join(risks)}")
         return self._recent("the latest passed drill", max(row.started for row in latest), _DRILL_DAYS_MAX)
 
-    async def grants(self) -> Observation:
-        users = self._context.admin.users
+    async def _grants(self) -> Observation:
+        users = self._users
         valid = [
             f"{name} until {timestamp(grant.expires)} ({grant.reason})"
             for name, grant in users.grants().items()
@@ -132,23 +143,23 @@ class _Sources:
         ]
         return Observation("pass", f"{len(valid)} valid grants: {'; '.join(valid) or 'none'}")
 
-    async def health(self) -> Observation:
+    async def _health(self) -> Observation:
         """Muted findings count too."""
-        found = {finding.code for finding in self._context.admin.health.detail().findings}
+        found = {finding.code for finding in self._node_health.detail().findings}
         errors = [code for code in found if health.CODES[code].severity is health.Severity.ERROR]
         return pass_or_fail(f"health findings on this node: {', '.join(sorted(found)) or 'none'}", passes=not errors)
 
-    async def retention(self) -> Observation:
-        files = retention_rows.summary(self._context.metadata.state).files
-        files += sum(group.sealed_files for group in self._context.group_statistics.values())
+    async def _retention(self) -> Observation:
+        files = retention_rows.summary(self._metadata.state).files
+        files += sum(group.sealed_files for group in self._group_statistics.values())
         return Observation("pass" if files else "manual", f"{files} files are under retention or a legal hold")
 
-    async def service_level(self) -> Observation:
-        previous = month_of(month_of(self._context.admin.users.now()).start - 1)
+    async def _service_level(self) -> Observation:
+        previous = month_of(month_of(self._users.now()).start - 1)
         status, month = await self._run(slo.SLO_STATUS), await self._run(slo.SLO_REPORT, month=previous.name)
         return Observation(*verdict(status, month))
 
-    async def siem(self) -> Observation:
+    async def _siem(self) -> Observation:
         if not (sinks := (await self._run(audit.SINK_LS)).sinks):
             return Observation("manual", "no SIEM sink is configured; review the records with `dwd audit ls`")
         detail = "; ".join(f"{row.name}: {row.problem or f'{row.pending} records pending'}" for row in sinks)

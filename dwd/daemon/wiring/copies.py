@@ -2,11 +2,16 @@
 
 from collections.abc import Iterator
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.daemon.recovery.bucket_guard import BucketGuard
 from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.fan_out import FanOut
+from dwd.partitions.groups import Groups
+from dwd.partitions.paths import PartitionPaths
 from dwd.servers.admin.server import bind
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_views import ShowProgress
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.bricks import BRICK_PURGE, BrickPurgeReport, BrickPurgeRequest
@@ -14,12 +19,19 @@ from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
 
-def connect(context: FeatureContext, guard: BucketGuard) -> Feature:
+def connect(
+    locations: BrickLocations,
+    metadata: Metadata,
+    garbage: GarbageCollector,
+    groups: Groups,
+    partition_paths: PartitionPaths,
+    guard: BucketGuard,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    garbage, fan_out = context.garbage, FanOut(context.metadata, context.groups, context.paths)
+    fan_out = FanOut(metadata, groups, partition_paths)
 
     async def purge(request: BrickPurgeRequest, _: ShowProgress) -> BrickPurgeReport:
-        has_groups = not context.locations.identity.group and fan_out.exist
+        has_groups = not locations.identity.group and fan_out.exist
         reports = (await fan_out.each(BRICK_PURGE, request)).complete() if has_groups else []
         kept = garbage.kept_unknown()
         if not request.dry_run:

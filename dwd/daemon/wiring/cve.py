@@ -8,12 +8,13 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.model.errors import DwError
 from dwd.monitoring.sources import MonitoringSource
 from dwd.security.cve.core.verdict import summary_of
 from dwd.security.cve.io.store import CveState, CveStore
 from dwd.servers.admin.server import ShowProgress, bind
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire import health, metrics_node
 from dwd.wire.admin.cve import CVE_STATUS, RATINGS, CveStatusReport, CveStatusRequest
 from dwd.wire.admin.overview import ProtectionRow
@@ -82,9 +83,9 @@ class _ScanResults:
             )
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(data_dir: DataDirectory) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    results = _ScanResults(CveStore(context.data_dir.path))
+    results = _ScanResults(CveStore(data_dir.path))
     return Feature(
         commands=(bind(CVE_STATUS, results.status),),
         monitoring=MonitoringSource(results.symptoms, results.readings, results.rows),

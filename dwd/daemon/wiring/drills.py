@@ -9,13 +9,14 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.model.display import shown_duration
 from dwd.model.errors import DwError
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.backup.core.order import is_future
 from dwd.operations.backup.io.run_records import list_drills
 from dwd.servers.admin.server import ShowProgress, bind
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire import metrics_node
 from dwd.wire.admin.drills import DRILL_LS, DrillListReport, DrillListRequest, DrillRow
 from dwd.wire.admin.overview import ProtectionRow
@@ -71,9 +72,9 @@ class _DrillResults:
             )
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(data_dir: DataDirectory) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    results = _DrillResults(context.data_dir.path)
+    results = _DrillResults(data_dir.path)
 
     async def list_all(_: DrillListRequest, __: ShowProgress) -> DrillListReport:
         return await results.refresh()

@@ -1,11 +1,11 @@
 """Wiring of the guarded clock."""
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.monitoring.sources import MonitoringSource
+from dwd.storage.maintenance.guarded_clock import GuardedClock
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(clock: GuardedClock) -> Feature:
     """Return the feature's tasks and reports."""
-    clock = context.clock
     monitoring = MonitoringSource(clock.symptoms, clock.readings)
     return Feature(monitoring=monitoring, leader_tasks=(clock.run,), before_stop=(clock.before_stop,))

@@ -12,6 +12,7 @@ from dwd.codec.volume_identity import VolumeIdentity
 from dwd.daemon.feature import Feature
 from dwd.daemon.fork_guard import ForkGuard
 from dwd.daemon.peering import Peering
+from dwd.daemon.wiring.hooks import Hooks
 from dwd.geo.conflicts.branches import ConflictBranches
 from dwd.geo.conflicts.operations import ConflictOperations
 from dwd.geo.dissolver import GroupDissolver
@@ -159,7 +160,7 @@ class GeoServices:
             leaves=self.comparing.leaves,
             confirm=self.strong.confirm,
             report_profiles=self.profiles.receive,
-            enable_profile=lambda request: self.profiles.enable(request),  # noqa: PLW0108 - set only in the root group
+            enable_profile=self.profiles.enable,
             merge_users=self.users.receive,
             check_profiles=self.profiles.check_caller,
         )
@@ -192,7 +193,7 @@ async def _reconcile(realms: RealmSettings, sessions: RemoteSessions) -> None:
     await sessions.end_removed()
 
 
-def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
+def connect_regions(
     identity: VolumeIdentity,
     consensus: Consensus,
     peering: Peering,
@@ -205,10 +206,11 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     open_snapshot: Callable[[], AbstractContextManager[Store]],
     target: LagTarget,
     audit: AuditTrail,
+    hooks: Hooks,
 ) -> GeoServices:
     """Construct and connect the geo-replication services without starting them."""
     forks = ForkGuard(identity, consensus, metadata, peering.regions)
-    calls = ProfileGate(metadata, forks, lambda: consensus.applied)
+    calls = ProfileGate(metadata, forks, lambda: consensus.applied, enable=hooks.enable_profile)
     join, redial = peering.request_admission, peering.regions.redial
     regions = Regions(identity, metadata, SystemClock(), peering, mounts.share, join, calls, redial)
     reader, writer = FileReader(metadata.state, segments), FileWriter(metadata, segments, space, mounts.recalling)
@@ -221,21 +223,34 @@ def connect_regions(  # noqa: PLR0913, PLR0917  # one parameter per service
     )
     reconfigurer = RealmReconfigurer(metadata, calls, consensus, mounts.end_exclusiveness)
     realms = RealmSettings(regions, calls, snapshots, reconfigurer)
-    levels = WriteQuorum(metadata.state, BootClock(), target, lambda: consensus.alone)
-    mounts.is_lag_bounded = target.is_bound
+    levels = WriteQuorum(metadata.state, BootClock(), target, is_alone=lambda: consensus.alone)
     sessions = RemoteSessions(metadata, calls)
     feed_source = FeedServer(
-        metadata, segments, reader, bandwidth_limiter.rate, lambda: consensus.applied, levels.deferred_acks
+        metadata,
+        segments,
+        reader,
+        bandwidth_limiter.rate,
+        lambda: consensus.applied,
+        levels.deferred_acks,
+        history=forks.own,
     )
-    feed_source.history = forks.own
-    metadata.is_awaited_remotely, segments.on_written = feed_source.is_awaited, feed_source.written
+    hooks.is_awaited_remotely.fill(feed_source.is_awaited)
+    hooks.on_written.fill(feed_source.written)
 
     sync, progress = supervisor.sync, lambda: supervisor.progress
     anti_entropy = AntiEntropy(metadata, snapshots, calls, progress, sync, exporter.keep_differing)
     gossip = RegionGossip(regions, calls, partial(_reconcile, realms, sessions), sessions.end_gone)
     failover = Failover(metadata, calls, BootClock(), levels)
-    lag = RegionLag(regions, supervisor, SystemClock(), lambda: consensus.leads, unshipped.names, gossip.probes, target)
-    lag.is_out_of_sync = failover.fences.is_out_of_sync
+    lag = RegionLag(
+        regions,
+        supervisor,
+        SystemClock(),
+        lambda: consensus.leads,
+        unshipped.names,
+        gossip.probes,
+        target,
+        failover.fences.is_out_of_sync,
+    )
     return GeoServices(
         regions,
         gossip,

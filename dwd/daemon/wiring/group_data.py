@@ -14,9 +14,10 @@ import trio
 
 from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.wrapped_key import WrappedKey
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature, Task
+from dwd.daemon.peering import Peering
 from dwd.daemon.store_copies import remove_copy, write_pinned
-from dwd.daemon.volume_cuts import pin_state
+from dwd.daemon.volume_cuts import CutSource
 from dwd.model.errors import BadRequest, BrickFault, DwError, NoSpace, Overloaded, StoreFailed, Unreachable
 from dwd.model.ids import SegmentId, SessionId
 from dwd.model.units import KIB
@@ -24,7 +25,13 @@ from dwd.partitions.core.cuts import served_digest
 from dwd.servers.admin.server import ShowProgress, bind
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.state import State
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.maintenance.compaction import Compactor
+from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metastore.pinned_state import PinnedState
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.admin import group_data as commands
@@ -39,27 +46,41 @@ _HEARTBEAT_S: Final = 2.0
 _Result = TypeVar("_Result")
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    peering: Peering,
+    metadata: Metadata,
+    garbage: GarbageCollector,
+    compactor: Compactor,
+    mounts: Mounts,
+    cut_source: CutSource,
+    take_checkpoints: Task,
+) -> Feature:
     """Return the feature's commands and tasks."""
-    remove_copy(context.data_dir.store.with_name(_CUT_NAME))
-    cuts = _Cuts(context)
+    remove_copy(data_dir.store.with_name(_CUT_NAME))
+    cuts = _Cuts(data_dir, locations, cut_source)
     return Feature(
         commands=(
-            bind(commands.GROUP_FLUSH, lambda request, show: with_heartbeats(partial(_flush, context, request), show)),
+            bind(
+                commands.GROUP_FLUSH,
+                lambda request, show: with_heartbeats(partial(_flush, compactor, mounts, request), show),
+            ),
             bind(commands.GROUP_CUT, lambda _, show: with_heartbeats(cuts.take, show)),
             bind(
                 commands.GROUP_LINKS,
-                lambda _, __: commands.LinksReport(certificates=context.peering.certificates_in_use()),
+                lambda _, __: commands.LinksReport(certificates=peering.certificates_in_use()),
             ),
             bind(commands.GROUP_PIN, lambda _, __: cuts.pin()),
             bind(commands.GROUP_RENEW_PIN, lambda request, _: cuts.renew(request.id)),
             bind(commands.GROUP_RELEASE_PIN, lambda request, _: cuts.release(request.id)),
             bind(commands.GROUP_COPY_PIN, lambda request, show: with_heartbeats(partial(cuts.copy, request.id), show)),
             bind(commands.GROUP_READ_CUT, lambda request, _: cuts.read(request)),
-            bind(commands.GROUP_SEGMENTS, lambda request, _: _segments(context, request)),
-            bind(commands.GROUP_HOLD, lambda request, _: _hold(context, request)),
+            bind(commands.GROUP_SEGMENTS, lambda request, _: _segments(metadata, request)),
+            bind(commands.GROUP_HOLD, lambda request, _: _hold(garbage, request)),
             bind(
-                commands.GROUP_REWRAP, lambda request, show: with_heartbeats(partial(_rewrap, context, request), show)
+                commands.GROUP_REWRAP,
+                lambda request, show: with_heartbeats(partial(_rewrap, locations, take_checkpoints, request), show),
             ),
         ),
         tasks=(cuts.run,),
@@ -86,40 +107,41 @@ async def with_heartbeats(work: Callable[[], Awaitable[_Result]], show: ShowProg
     return outcome
 
 
-async def _flush(context: FeatureContext, request: commands.FlushRequest) -> commands.FlushReport:
-    unresponsive = await context.files.mounts.flush()
+async def _flush(compactor: Compactor, mounts: Mounts, request: commands.FlushRequest) -> commands.FlushReport:
+    unresponsive = await mounts.flush()
     if request.pack:
         with suppress(NoSpace, BrickFault):  # it is then backed up inline
-            await context.compactor.pack_inline()
+            await compactor.pack_inline()
     return commands.FlushReport(silent=tuple(unresponsive))
 
 
-async def _segments(context: FeatureContext, request: commands.SegmentsRequest) -> commands.DataReport:
-    await context.metadata.refresh()
-    get = context.metadata.state.all_rows.get  # a frozen partition is hidden, but its records are current
+async def _segments(metadata: Metadata, request: commands.SegmentsRequest) -> commands.DataReport:
+    await metadata.refresh()
+    get = metadata.state.all_rows.get  # a frozen partition is hidden, but its records are current
     found = (
         get(keys.segment(SegmentId(segment))) or get(keys.garbage(SegmentId(segment))) for segment in request.segments
     )
     return commands.DataReport(parts=tuple(filter(None, found)))
 
 
-async def _hold(context: FeatureContext, request: commands.HoldRequest) -> commands.DataReport:
+async def _hold(garbage: GarbageCollector, request: commands.HoldRequest) -> commands.DataReport:
     try:
         opened, closed = SessionId(bytes.fromhex(request.opened)), SessionId(bytes.fromhex(request.closed))
     except ValueError as error:
         raise BadRequest(f"malformed session: {error}") from error
-    await context.garbage.holds.replace(opened, closed)
+    await garbage.holds.replace(opened, closed)
     return commands.DataReport()
 
 
-async def _rewrap(context: FeatureContext, request: commands.RewrapRequest) -> commands.DataReport:
+async def _rewrap(
+    locations: BrickLocations, take_checkpoints: Task, request: commands.RewrapRequest
+) -> commands.DataReport:
     try:
         wrapped = msgspec.json.decode(request.key, type=WrappedKey)
     except UNDECODABLE as error:
         raise BadRequest(f"malformed key: {error}") from error
-    await trio.to_thread.run_sync(context.locations.set_key, wrapped)
-    for take in context.checkpointers:
-        await take()
+    await trio.to_thread.run_sync(locations.set_key, wrapped)
+    await take_checkpoints()
     return commands.DataReport()
 
 
@@ -127,7 +149,9 @@ async def _rewrap(context: FeatureContext, request: commands.RewrapRequest) -> c
 class _Cuts:
     """The pins and copies that callers have yet to read. Copies are unlinked, so a crash leaves none behind."""
 
-    _context: FeatureContext
+    _data_dir: DataDirectory
+    _locations: BrickLocations
+    _cut_source: CutSource
     _open: dict[int, tuple[FileIO, float]] = attrs.field(factory=dict, init=False)  # with the time of the last use
     _pins: dict[int, tuple[PinnedState, float]] = attrs.field(factory=dict, init=False)  # likewise
     _copying: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -136,7 +160,7 @@ class _Cuts:
     async def pin(self) -> commands.PinReport:
         if len(self._open) + len(self._pins) >= _CUTS_MAX:
             raise Overloaded(f"{_CUTS_MAX} copies of its metadata are being read; try again later")
-        pinned, number = await pin_state(self._context), secrets.randbits(62)
+        pinned, number = await self._cut_source.pin_state(), secrets.randbits(62)
         try:
             served = await trio.to_thread.run_sync(pinned.read, lambda store: served_digest(State(store).partitions))
         except BaseException:
@@ -148,7 +172,7 @@ class _Cuts:
 
     def _pop(self, number: int) -> PinnedState:
         if number not in self._pins:
-            group = self._context.locations.identity.group
+            group = self._locations.identity.group
             raise Unreachable(f"the pinned state of group {group} has expired, or its process has restarted; try again")
         return self._pins.pop(number)[0]
 
@@ -164,7 +188,7 @@ class _Cuts:
         return await self.copy((await self.pin()).id)
 
     async def copy(self, pin: int) -> commands.CutReport:
-        data_dir, path = self._context.data_dir, self._context.data_dir.store.with_name(_CUT_NAME)
+        data_dir, path = self._data_dir, self._data_dir.store.with_name(_CUT_NAME)
         with closing(self._pop(pin)) as pinned:
             async with self._copying:
                 try:

@@ -15,14 +15,19 @@ import trio
 
 from dwd.codec.encryption import SecretKey
 from dwd.codec.wrapped_key import WrappedKey, key_id
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature, Task
 from dwd.daemon.unlocking import check_location, wrap_now
 from dwd.model.errors import DwError, NothingToDo, WrongKey
 from dwd.model.escaping import shown_name
 from dwd.model.segment_settings import ZSTD
 from dwd.monitoring.sources import MonitoringSource
+from dwd.partitions.groups import Groups
 from dwd.servers.admin.server import ShowProgress, bind
+from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.metadata.documents import Documents
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.segments.segments import Segments
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.host.key_source import KeySource, find_key, not_encrypted, remember, remembered, source_of
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
@@ -55,22 +60,39 @@ class NodeKey(msgspec.Struct, frozen=True):
 class RootKeys:
     """The root key of this node, and those that its peers have reported."""
 
-    def __init__(self, context: FeatureContext) -> None:
-        self._context = context
-        self._reported = Documents(context.metadata, "root keys", NodeKey, _NODES_MAX)
+    def __init__(
+        self,
+        data_dir: DataDirectory,
+        locations: BrickLocations,
+        volume_key: SecretKey | None,
+        metadata: Metadata,
+        segments: Segments,
+        groups: Groups,
+        standbys: list[str],
+        take_checkpoints: Task,
+    ) -> None:
+        self._data_dir = data_dir
+        self._locations = locations
+        self._volume_key = volume_key
+        self._metadata = metadata
+        self._segments = segments
+        self._groups = groups
+        self._standbys = standbys
+        self._take_checkpoints = take_checkpoints
+        self._reported = Documents(metadata, "root keys", NodeKey, _NODES_MAX)
         self._rotating = trio.Lock()
         self._changed = Wakeup()
 
     @property
     def _wrapped(self) -> WrappedKey | None:
-        return self._context.locations.identity.key
+        return self._locations.identity.key
 
     async def status(self) -> commands.KeyStatusReport:
         """Describe the volume's encryption."""
-        wrapped, compression = self._wrapped, ZSTD if self._context.locations.identity.compresses else "none"
+        wrapped, compression = self._wrapped, ZSTD if self._locations.identity.compresses else "none"
         if wrapped is None:
             return commands.KeyStatusReport(encrypted=False, compression=compression)
-        sources = await trio.to_thread.run_sync(remembered, self._context.data_dir.path)
+        sources = await trio.to_thread.run_sync(remembered, self._data_dir.path)
         return commands.KeyStatusReport(
             encrypted=True,
             compression=compression,
@@ -83,9 +105,9 @@ class RootKeys:
     async def rotate(self, request: commands.KeyRotateRequest, show: ShowProgress) -> commands.KeyRotateReport:
         """Replace the root key, or finish an interrupted rotation. Raises Refusal, StoreFailed."""
         async with self._rotating:
-            key, before = self._context.key, self._wrapped
+            key, before = self._volume_key, self._wrapped
             if key is None or before is None:
-                raise not_encrypted(self._context.data_dir.path)
+                raise not_encrypted(self._data_dir.path)
             current = await trio.to_thread.run_sync(self._rewrap, key, before, source_of(request))
             self._changed.set()
             show(Progress(0, 0, "", "replacing the checkpoints"))
@@ -94,7 +116,7 @@ class RootKeys:
                 await self._publish()
         other_nodes = tuple(row.name for row in self._differing())
         remaining = [f"run the same command on the other nodes: {', '.join(other_nodes)}"] if other_nodes else []
-        if standbys := ", ".join(sorted(self._context.standbys)):
+        if standbys := ", ".join(sorted(self._standbys)):
             remaining.append(f"replace the key file on these standbys, or restart them with the new key: {standbys}")
         return commands.KeyRotateReport(
             key_id=current.key_id,
@@ -106,7 +128,7 @@ class RootKeys:
         )
 
     def _rewrap(self, key: SecretKey, before: WrappedKey, given: KeySource | None) -> WrappedKey:
-        data, locations = self._context.data_dir.path, self._context.locations
+        data, locations = self._data_dir.path, self._locations
         earlier = remembered(data)
         if given is None and len(earlier) > 1:  # an interrupted rotation decides which one counts
             earlier = [find_key(f"the volume in {data}", earlier, [before])[1]]
@@ -130,15 +152,15 @@ class RootKeys:
 
     async def _replace_checkpoints(self) -> tuple[str, ...]:
         try:
-            for take in self._context.checkpointers * _CHECKPOINTS:
-                await take()
+            for _ in range(_CHECKPOINTS):
+                await self._take_checkpoints()
         except DwError as failure:
             return (f"`dwd recover` may still need the previous key: {failure}. Run this command again",)
         return ()
 
     async def _rewrap_groups(self, wrapped: WrappedKey) -> list[str]:
         """Give the key to this node's replicas of the other groups, and return the problems."""
-        groups, request, problems = self._context.groups, RewrapRequest(key=msgspec.json.encode(wrapped).decode()), []
+        groups, request, problems = self._groups, RewrapRequest(key=msgspec.json.encode(wrapped).decode()), []
         for group in [group for group, placement in groups.placements().items() if groups.node in placement.running]:
             try:
                 await groups.run_command(group, GROUP_REWRAP, request, node=groups.node)
@@ -162,21 +184,21 @@ class RootKeys:
             return None if self._wrapped is None else NodeKey(self._wrapped.key_id, self._wrapped.since)
 
         try:
-            await self._reported.update(str(self._context.locations.identity.node), current)
+            await self._reported.update(str(self._locations.identity.node), current)
         except DwError as failure:
             _log.debug("cannot report the root key yet: %s", failure)
             return False
         return True
 
     def _nodes(self) -> Iterator[commands.NodeKeyRow]:
-        for node in self._context.metadata.state.nodes():
+        for node in self._metadata.state.nodes():
             if node.is_present and (found := self._reported.get(str(node.id))) is not None:
                 yield commands.NodeKeyRow(node=node.id, name=node.name, key_id=found.key_id, since=found.since)
 
     def _differing(self) -> list[commands.NodeKeyRow]:
         if (wrapped := self._wrapped) is None:
             return []
-        own = self._context.locations.identity.node
+        own = self._locations.identity.node
         return [row for row in self._nodes() if row.node != own and row.key_id != wrapped.key_id]
 
     def symptoms(self) -> Iterator[Symptom]:
@@ -189,7 +211,7 @@ class RootKeys:
         wrapped = self._wrapped
         yield Reading(metrics_node.ENCRYPTED, {(): int(wrapped is not None)})
         yield Reading(metrics_node.KEY_ROTATED, {} if wrapped is None else {(): wrapped.since})
-        yield Reading(metrics_node.SEGMENT_DATA_BYTES, {(): self._context.segments.counters.data_written})
+        yield Reading(metrics_node.SEGMENT_DATA_BYTES, {(): self._segments.counters.data_written})
 
     def rows(self) -> Iterator[ProtectionRow]:
         """Yield the dashboard row of an encrypted volume."""
@@ -199,9 +221,18 @@ class RootKeys:
             yield ProtectionRow(subject="encryption", ok=not differing, last_success=wrapped.since, detail=detail)
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    volume_key: SecretKey | None,
+    metadata: Metadata,
+    segments: Segments,
+    groups: Groups,
+    standbys: list[str],
+    take_checkpoints: Task,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    keys = RootKeys(context)
+    keys = RootKeys(data_dir, locations, volume_key, metadata, segments, groups, standbys, take_checkpoints)
     return Feature(
         commands=(bind(commands.KEY_STATUS, lambda _, __: keys.status()), bind(commands.KEY_ROTATE, keys.rotate)),
         monitoring=MonitoringSource(keys.symptoms, keys.readings, keys.rows),

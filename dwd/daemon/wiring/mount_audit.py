@@ -8,16 +8,17 @@ from typing import Final
 
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.model.errors import NamespaceRefusal, Refusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import InodeNumber
 from dwd.model.mount_audit import FileAccess
 from dwd.monitoring.sources import MonitoringSource
-from dwd.partitions.groups import call_admin
+from dwd.partitions.groups import Groups, call_admin
 from dwd.partitions.paths import locate
 from dwd.security.audit.directories import DirectoryCommands
 from dwd.security.audit.mount_access import AUDITED_DIRECTORIES, AccessRecorder
+from dwd.security.audit.trail import AuditTrail
 from dwd.security.compliance.survey import Survey
 from dwd.servers.admin.server import bind
 from dwd.statemachine.namespace.locate import resolve
@@ -25,6 +26,9 @@ from dwd.statemachine.schema.commands import Command
 from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.protection_commands import PutDocument
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.metadata.metadata import Metadata
 from dwd.system.host.data_dir import ADMIN_SOCKET
 from dwd.system.net.group_sockets import connect_local
 from dwd.system.runtime.background import run_periodic
@@ -36,14 +40,22 @@ _RULES: Final = frozenset({AUDITED_DIRECTORIES, COMPLIANCE_PROFILES, "users"})
 _CALLS_MAX: Final = 8  # of one group process at a time
 
 
-def connect(context: FeatureContext, recorder: AccessRecorder, survey: Survey) -> Feature:
+def connect(
+    consensus: Consensus,
+    metadata: Metadata,
+    mounts: Mounts,
+    trail: AuditTrail,
+    groups: Groups,
+    recorder: AccessRecorder,
+    survey: Survey,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    gate = context.files.mounts.gate
+    gate = mounts.gate
     commands = DirectoryCommands(
-        metadata=context.metadata,
-        trail=context.audit,
+        metadata=metadata,
+        trail=trail,
         recorder=recorder,
-        find_directory=partial(_find_directory, context),
+        find_directory=partial(_find_directory, metadata, mounts, groups),
         obstacles=survey.unauditable,
     )
 
@@ -59,9 +71,8 @@ def connect(context: FeatureContext, recorder: AccessRecorder, survey: Survey) -
         if recorder.is_protected:
             gate.enforce()
 
-    context.files.auditing.record = recorder.record
-    context.consensus.on_applied.append(applied)
-    context.consensus.on_replaced.append(reload)
+    consensus.on_applied.append(applied)
+    consensus.on_replaced.append(reload)
     reload()
     return Feature(
         commands=(
@@ -75,12 +86,12 @@ def connect(context: FeatureContext, recorder: AccessRecorder, survey: Survey) -
     )
 
 
-async def _find_directory(context: FeatureContext, path: bytes) -> InodeNumber:
-    await context.files.mounts.flush()
-    if (location := locate(context.metadata.state, path)).group:
+async def _find_directory(metadata: Metadata, mounts: Mounts, groups: Groups, path: bytes) -> InodeNumber:
+    await mounts.flush()
+    if (location := locate(metadata.state, path)).group:
         request = BoundaryRequest(path=shown_name(location.path))
-        return (await context.groups.run_command(location.group, QUOTA_BOUNDARY, request)).directory
-    if not (inode := resolve(context.metadata.state, path)).is_directory:
+        return (await groups.run_command(location.group, QUOTA_BOUNDARY, request)).directory
+    if not (inode := resolve(metadata.state, path)).is_directory:
         raise Refusal(f"{shown_name(path)} is not a directory")
     return inode.number
 

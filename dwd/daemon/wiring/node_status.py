@@ -33,9 +33,31 @@ from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Reading
 
 
 def connect(services: AdminServices) -> Feature:
-    """Return the feature's commands and reports."""
+    """Return the feature of the root group."""
     status, health = services.status_service, services.health
     risks = DataRisks(status, health)
+
+    async def mute(request: commands_health.HealthMuteRequest, _: object) -> commands_health.MuteReport:
+        return await health.mute(request.code, request.duration, await risks.collect())
+
+    return _reports(services, risks).with_commands(
+        bind(registry.VERSION, lambda _, __: VersionReport(version=program_version(), admin_protocol=ADMIN_PROTOCOL)),
+        bind(registry.STOP, lambda _, __: _stop(services)),
+        bind(registry.VOLUME_SHOW, lambda _, __: status.volume()),
+        bind(commands_health.HEALTH_MUTE, mute),
+        bind(commands_health.HEALTH_UNMUTE, lambda request, _: health.unmute(request.code)),
+        bind(commands_overview.DELAYS, lambda request, _: _delays(request.last)),
+        bind(commands_overview.UI, lambda _, __: _login_url(services)),
+    )
+
+
+def connect_group(services: AdminServices) -> Feature:
+    """Return the feature of another group."""
+    return _reports(services, DataRisks(services.status_service, services.health))
+
+
+def _reports(services: AdminServices, risks: DataRisks) -> Feature:
+    status, health = services.status_service, services.health
 
     async def report(*_: object) -> commands_health.HealthReport:
         return health.report(await risks.collect())
@@ -43,26 +65,14 @@ def connect(services: AdminServices) -> Feature:
     async def detail(*_: object) -> commands_health.HealthDetailReport:
         return health.detail(await risks.collect())
 
-    async def mute(request: commands_health.HealthMuteRequest, _: object) -> commands_health.MuteReport:
-        return await health.mute(request.code, request.duration, await risks.collect())
-
     return Feature(
         commands=(
             bind(registry.STATUS, lambda _, __: status.current_status()),
             bind(registry.STATISTICS, lambda request, _: status.statistics(request.component)),
-            bind(
-                registry.VERSION, lambda _, __: VersionReport(version=program_version(), admin_protocol=ADMIN_PROTOCOL)
-            ),
-            bind(registry.STOP, lambda _, __: _stop(services)),
             bind(registry.FSCK, lambda request, show: services.fsck.run(show, read_bytes=not request.metadata_only)),
-            bind(registry.VOLUME_SHOW, lambda _, __: status.volume()),
             bind(commands_health.HEALTH, report),
             bind(commands_health.HEALTH_DETAIL, detail),
-            bind(commands_health.HEALTH_MUTE, mute),
-            bind(commands_health.HEALTH_UNMUTE, lambda request, _: health.unmute(request.code)),
             bind(commands_overview.TOP, lambda request, _: services.overview.report(request.since)),
-            bind(commands_overview.DELAYS, lambda request, _: _delays(request.last)),
-            bind(commands_overview.UI, lambda _, __: _login_url(services)),
             bind(metrics.METRICS_SHOW, lambda _, __: _metrics(services.metrics_collector)),
             bind(LOCK_LS, lambda _, __: _list_locks(services)),
         ),
@@ -72,8 +82,7 @@ def connect(services: AdminServices) -> Feature:
 
 
 def _stop(services: AdminServices) -> StopReport:
-    for stop in services.on_stop:
-        stop()
+    services.stop_requested.set()
     return StopReport(was_running=True, pid=os.getpid())
 
 

@@ -6,9 +6,12 @@ from typing import TypeVar, cast
 
 import msgspec
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.daemon.wiring.bricks import heal_report
+from dwd.daemon.wiring.hooks import Hooks
 from dwd.monitoring.anomaly.group_changes import GroupChanges
+from dwd.monitoring.overview import Overview
 from dwd.monitoring.sources import MonitoringSource
 from dwd.monitoring.status import shown_scrub
 from dwd.partitions.assessment import ASSESS, AllOtherGroups, Assessor
@@ -26,12 +29,18 @@ from dwd.partitions.volume_commands import InRoot, VolumeCommands
 from dwd.partitions.volume_fsck import VolumeFsck
 from dwd.security.posture.segment_sample import sample_segments
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
+from dwd.servers.admin.services import AdminServices
+from dwd.servers.mount.services import MountServices
 from dwd.statemachine.namespace.partitions import own_inodes
 from dwd.statemachine.schema import retention_rows
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.bricks.ejector import failing_bricks
+from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.files.local_session import local_session
 from dwd.storage.files.space import own_trash_bytes
+from dwd.storage.maintenance.quota_monitor import QuotaMonitor
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.segments.segments import Segments
 from dwd.wire.admin import bricks, cluster, locks, metrics, overview, protection, quotas, registry, retention
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.group_statistics import SAMPLE, SERVED, STATISTICS, GroupStatistics, ServedReport, SyncReport
@@ -47,37 +56,44 @@ _Handler = Callable[[_Request, ShowProgress, InRoot[_Request, _Report]], Awaitab
 _Wrapper = Callable[[BoundAdminCommand, msgspec.Raw, ShowProgress], Awaitable[Report]]
 
 
-def connect_root(
-    context: FeatureContext, fan_out: FanOut, totals: GroupTotals, synchronize: Callable[[], Awaitable[SyncReport]]
+def connect(
+    hooks: Hooks,
+    peering: Peering,
+    consensus: Consensus,
+    metadata: Metadata,
+    segments: Segments,
+    files: MountServices,
+    node_overview: Overview,
+    fan_out: FanOut,
+    totals: GroupTotals,
+    synchronize: Callable[[], Awaitable[SyncReport]],
 ) -> Feature:
     """Return the feature of the root group."""
-    admin, space = context.admin, context.files.space
-    admin.bricks.register.others = admin.cluster.nodes.others = AllOtherGroups(fan_out, context.peering.is_connected)
-    space.elsewhere, space.on_report = lambda: totals.usage, totals.wanted
-    admin.throttle.sharers = lambda: (
-        1 + sum(context.groups.node in placement.running for placement in fan_out.placements())
-    )
-    admin.overview.extend = partial(_overview, totals)
-    admin.metrics_collector.extend = partial(_readings, context, totals)
-    counters = NodeCounters(fan_out, context.segments.counters)
-    handlers = _handlers(context, fan_out, VolumeCommands(fan_out, totals, counters), synchronize)
+    other_groups = AllOtherGroups(fan_out, peering.is_connected)
+    hooks.other_groups.fill(lambda: other_groups)
+    hooks.usage_elsewhere.fill(lambda: totals.usage)
+    hooks.on_space_report.fill(totals.wanted)
+    hooks.sharers.fill(lambda: 1 + sum(fan_out.groups.node in placement.running for placement in fan_out.placements()))
+    hooks.extend_overview.fill(partial(_overview, totals))
+    hooks.extend_readings.fill(partial(_readings, metadata, node_overview, totals))
+    counters = NodeCounters(fan_out, segments.counters)
+    handlers = _handlers(files, fan_out, VolumeCommands(fan_out, totals, counters), synchronize)
 
     def symptoms() -> Sequence[Symptom]:
-        return () if context.consensus.leads else tuple(totals.symptoms())
+        return () if consensus.leads else tuple(totals.symptoms())
 
     def wrap(own: BoundAdminCommand) -> BoundAdminCommand:
         return _wrapped(own, handlers[own.definition.name], fan_out) if own.definition.name in handlers else own
 
-    totals.is_dormant = lambda: context.segments.brick_set.is_presuming
     return Feature(
         wrap=wrap, monitoring=MonitoringSource(symptoms, rows=partial(_rows, totals)), tasks=(totals.run, counters.run)
     )
 
 
 def _handlers(
-    context: FeatureContext, fan_out: FanOut, volume: VolumeCommands, synchronize: Callable[[], Awaitable[SyncReport]]
+    files: MountServices, fan_out: FanOut, volume: VolumeCommands, synchronize: Callable[[], Awaitable[SyncReport]]
 ) -> dict[str, _Wrapper]:
-    router, files = PathRouter(fan_out), context.files
+    router = PathRouter(fan_out)
     paths, limits = PathCommands(router), QuotaCommands(router, synchronize)
     seals = RetentionCommands(router, synchronize, partial(local_session, files.metadata, files.mounts, files.files))
     pairs = (
@@ -136,30 +152,32 @@ def _overview(totals: GroupTotals, own: overview.OverviewReport) -> overview.Ove
 
 
 def _rows(totals: GroupTotals) -> Iterator[overview.ProtectionRow]:
-    for group, part in totals.group_stats.items():
-        if part.sealed_files:
-            detail = f"sealed files: {part.sealed_files:,}; legal holds: {len(part.holds):,}"
+    for group, statistics in totals.group_stats.items():
+        if statistics.sealed_files:
+            detail = f"sealed files: {statistics.sealed_files:,}; legal holds: {len(statistics.holds):,}"
             yield overview.ProtectionRow(
                 subject=f"retention in group {group}", ok=True, last_success=None, detail=detail
             )
 
 
-def _readings(context: FeatureContext, totals: GroupTotals, own: list[Reading]) -> list[Reading]:
+def _readings(metadata: Metadata, node_overview: Overview, totals: GroupTotals, own: list[Reading]) -> list[Reading]:
     if not totals.group_stats:
         return own
     return volume_statistics.readings(
         own,
         list(totals.group_stats.values()),
-        context.admin.overview.repair(),
-        {hold.name for hold in retention_rows.holds(context.metadata.state)},
+        node_overview.repair(),
+        {hold.name for hold in retention_rows.holds(metadata.state)},
     )
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect_group(
+    consensus: Consensus, metadata: Metadata, segments: Segments, admin: AdminServices, quota_monitor: QuotaMonitor
+) -> Feature:
     """Return the feature of a group other than the root group: its replies to the root group."""
-    admin, state = context.admin, context.metadata.state
+    state = metadata.state
     status, changes = admin.status_service, GroupChanges(state)
-    context.consensus.on_applied.append(changes.applied)
+    consensus.on_applied.append(changes.applied)
 
     async def statistics(_: Request, __: ShowProgress) -> GroupStatistics:
         redundancy = status.redundancy(status.healing())
@@ -179,7 +197,7 @@ def connect(context: FeatureContext) -> Feature:
             failures_tolerated=None if redundancy is None else redundancy.failures_tolerated,
             sealed_files=retention_rows.summary(state).files,
             holds=tuple(hold.name for hold in retention_rows.holds(state)),
-            quotas=context.quotas.fullest_rows(),
+            quotas=quota_monitor.fullest_rows(),
             changes=changes.counts(),
             trash_bytes=own_trash_bytes(state),
             trash_inodes=state.trash_usage.inodes,
@@ -187,7 +205,7 @@ def connect(context: FeatureContext) -> Feature:
         )
 
     async def partitions(_: Request, __: ShowProgress) -> ServedReport:
-        await context.metadata.refresh()
+        await metadata.refresh()
         return served(state.partitions)
 
     assessor = Assessor(admin.bricks, admin.brick_replacer, admin.cluster.nodes)
@@ -196,6 +214,6 @@ def connect(context: FeatureContext) -> Feature:
             bind(ASSESS, assessor.assess),
             bind(STATISTICS, statistics),
             bind(SERVED, partitions),
-            bind(SAMPLE, lambda _, __: sample_segments(state, context.segments)),
+            bind(SAMPLE, lambda _, __: sample_segments(state, segments)),
         )
     )

@@ -9,25 +9,33 @@ import attrs
 import msgspec
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.codec.encryption import SecretKey
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.feature import Feature
 from dwd.daemon.group_host import NodeGroupHost
+from dwd.daemon.peering import Peering
 from dwd.daemon.wiring import operations
+from dwd.daemon.wiring.hooks import Hooks
 from dwd.daemon.wiring.partition_access import check_for_group
 from dwd.model.cluster_version import PARTITIONS
 from dwd.model.errors import DwError, NotLeader, Refusal, Unreachable
 from dwd.model.escaping import shown_text
+from dwd.monitoring.overview import Overview
 from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.commands import PartitionCommands
 from dwd.partitions.controller import Controller
 from dwd.partitions.core import directory
 from dwd.partitions.fan_out import FanOut
 from dwd.partitions.feature_sync import FeatureSync
-from dwd.partitions.groups import GROUP_DOCUMENTS
+from dwd.partitions.groups import GROUP_DOCUMENTS, Groups
 from dwd.partitions.jobs import Jobs, follow
 from dwd.partitions.monitor import PartitionMonitor
+from dwd.partitions.paths import PartitionPaths
 from dwd.partitions.supervisor import Supervisor
+from dwd.partitions.survey import Survey
 from dwd.partitions.totals import GroupTotals, TotalsCollector
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
+from dwd.servers.mount.services import MountServices
 from dwd.statemachine.schema.commands import (
     Command,
     PutBrick,
@@ -49,9 +57,16 @@ from dwd.statemachine.schema.partition_commands import (
 from dwd.statemachine.schema.protection_commands import DeleteSnapshot, PutDocument
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota
 from dwd.storage.bricks.ejector import Ejector
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.maintenance.throttle import BackgroundThrottle
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.segments.segments import Segments
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire.admin import partitions as commands_partitions
 from dwd.wire.admin.command import AdminCommand, Request
-from dwd.wire.admin.group_statistics import SYNC, TOTALS
+from dwd.wire.admin.group_statistics import SYNC, TOTALS, GroupStatistics
 from dwd.wire.admin.protocol import decode_report
 from dwd.wire.admin.reports import Report
 
@@ -64,46 +79,80 @@ _RETRIES_MAX = 4
 _RETRY_S = 2.0  # normally enough for an election
 
 
-def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, Feature]:
+def connect(
+    hooks: Hooks,
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    options: ServeOptions,
+    volume_key: SecretKey | None,
+    peering: Peering,
+    consensus: Consensus,
+    metadata: Metadata,
+    segments: Segments,
+    files: MountServices,
+    throttle: BackgroundThrottle,
+    node_overview: Overview,
+    groups: Groups,
+    survey: Survey,
+    partition_paths: PartitionPaths,
+    group_statistics: dict[int, GroupStatistics],
+    controller: Controller,
+) -> tuple[Feature, Feature]:
     """Return the feature of partitions, and the one that extends the other commands and reports to all groups."""
-    metadata, groups, mounts = context.metadata, context.groups, context.files.mounts
-    host = NodeGroupHost(context, groups)
-    supervisor = Supervisor(metadata, groups, host, lambda: metadata.state.partitions.in_use)
-    has_database, older = context.locations.identity.database, partial(_older_mounts, context)
-    commands = PartitionCommands(
-        metadata, mounts, groups, context.survey, controller, context.paths, has_database, older
+    mounts = files.mounts
+    host = NodeGroupHost(
+        data_dir,
+        locations,
+        options,
+        volume_key,
+        peering,
+        consensus,
+        metadata,
+        segments,
+        files.auditing,
+        throttle,
+        groups,
     )
-    jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, context.survey)
-    context.files.partitions.map_from = lambda start: directory.map_from(metadata.state, groups.placements(), start)
-    context.files.partitions.connect = groups.connect_mount
-    context.peering.are_groups_current = lambda: groups.use_certificates(context.peering.shared_with_groups()[1])
+    supervisor = Supervisor(metadata, groups, host, lambda: metadata.state.partitions.in_use)
+    has_database, older = (
+        locations.identity.database,
+        partial(_older_mounts, peering, consensus, metadata, files.mounts),
+    )
+    commands = PartitionCommands(metadata, mounts, groups, survey, controller, partition_paths, has_database, older)
+    jobs, monitor = Jobs(commands), PartitionMonitor(metadata.state, groups, survey)
+    hooks.partition_map.fill(lambda start: directory.map_from(metadata.state, groups.placements(), start))
+    hooks.connect_mount.fill(groups.connect_mount)
     features = FeatureSync(metadata, groups)
-    sync = _LeaderCommand(context, SYNC, lambda _: features.synchronize())
-    fan_out = FanOut(metadata, groups, context.paths)
-    ejector = Ejector(metadata, context.segments.brick_set, context.segments.protection)
-    collect = _LeaderCommand(context, TOTALS, TotalsCollector(fan_out, commands.busiest, ejector.eject).handle)
-    totals = GroupTotals(fan_out, collect.request_now, context.group_statistics)
-    watcher = _Watcher(context, controller, supervisor, totals, fan_out, features)
-    context.consensus.on_applied.append(watcher.applied)
-    context.consensus.on_replaced.append(watcher.groups_changed)
+    sync = _LeaderCommand(peering, consensus, SYNC, lambda _: features.synchronize())
+    fan_out = FanOut(metadata, groups, partition_paths)
+    ejector = Ejector(metadata, segments.brick_set, segments.protection)
+    collect = _LeaderCommand(
+        peering, consensus, TOTALS, TotalsCollector(fan_out, commands.busiest, ejector.eject).handle
+    )
+    totals = GroupTotals(
+        fan_out, collect.request_now, group_statistics, is_dormant=lambda: segments.brick_set.is_presuming
+    )
+    watcher = _Watcher(metadata, files.mounts, groups, controller, supervisor, totals, fan_out, features)
+    consensus.on_applied.append(watcher.applied)
+    consensus.on_replaced.append(watcher.groups_changed)
 
     async def supervise() -> None:
         with closing(groups):
             await supervisor.run()
 
     async def own_older_mounts(_: Request, __: ShowProgress) -> commands_partitions.OlderMountsReport:
-        return commands_partitions.OlderMountsReport(labels=_own_older_mounts(context))
+        return commands_partitions.OlderMountsReport(labels=_own_older_mounts(files.mounts))
 
     leader_commands = (
-        _LeaderCommand(context, commands_partitions.PARTITION_ENABLE, commands.enable),
-        _LeaderCommand(context, commands_partitions.PARTITION_LS, commands.show),
-        _LeaderCommand(context, commands_partitions.PARTITION_WEIGH, commands.weigh),
+        _LeaderCommand(peering, consensus, commands_partitions.PARTITION_ENABLE, commands.enable),
+        _LeaderCommand(peering, consensus, commands_partitions.PARTITION_LS, commands.show),
+        _LeaderCommand(peering, consensus, commands_partitions.PARTITION_WEIGH, commands.weigh),
     )
-    job = _LeaderCommand(context, commands_partitions.PARTITION_JOB, jobs.handle)
+    job = _LeaderCommand(peering, consensus, commands_partitions.PARTITION_JOB, jobs.handle)
     feature = Feature(
         commands=(
             *(command.for_callers() for command in leader_commands),
-            bind(commands_partitions.PARTITION_ACCESS, lambda request, _: check_for_group(context.files, request)),
+            bind(commands_partitions.PARTITION_ACCESS, lambda request, _: check_for_group(files, request)),
             bind(
                 commands_partitions.PARTITION_SPLIT,
                 lambda request, show: follow(job.request, commands_partitions.JobRequest(split=request), show),
@@ -123,29 +172,41 @@ def connect(context: FeatureContext, controller: Controller) -> tuple[Feature, F
         fsck_tasks=(supervise,),
         before_stop=(supervisor.stop,),
     )
-    return feature, operations.connect_root(context, fan_out, totals, partial(sync.request, Request()))
+    return feature, operations.connect(
+        hooks,
+        peering,
+        consensus,
+        metadata,
+        segments,
+        files,
+        node_overview,
+        fan_out,
+        totals,
+        partial(sync.request, Request()),
+    )
 
 
 @attrs.frozen
 class _LeaderCommand(Generic[_Request, _Report]):
     """A command that the leader performs."""
 
-    context: FeatureContext
+    _peering: Peering
+    _consensus: Consensus
     command: AdminCommand[_Request, _Report]
     perform: Callable[[_Request], Awaitable[_Report]]
 
     async def request(self, request: _Request) -> _Report:
-        consensus = self.context.consensus
+        consensus = self._consensus
         with trio.move_on_after(_ELECTION_S_MAX):
             await consensus.status.until(lambda: consensus.leads or consensus.leader not in {0, consensus.node_id})
         if consensus.leads:
             return await self.perform(request)
-        reply = await self.context.peering.request(self.command.name, msgspec.msgpack.encode(request))
+        reply = await self._peering.request(self.command.name, msgspec.msgpack.encode(request))
         return decode_report(self.command, msgspec.Raw(reply))
 
     async def request_now(self, request: _Request) -> _Report:
         """Do not wait for an election."""
-        consensus = self.context.consensus
+        consensus = self._consensus
         if not consensus.leads and consensus.leader in {0, consensus.node_id}:
             raise NotLeader("the root group has no leader")
         return await self.request(request)
@@ -158,7 +219,7 @@ class _LeaderCommand(Generic[_Request, _Report]):
                 with suppress(NotLeader, Unreachable):
                     return await self.request(request)
                 await trio.sleep(_RETRY_S)
-                if not self.context.consensus.leader:  # the last attempt waits for one
+                if not self._consensus.leader:  # the last attempt waits for one
                     break
             return await self.request(request)
 
@@ -166,8 +227,8 @@ class _LeaderCommand(Generic[_Request, _Report]):
 
     def for_peers(self) -> BoundAdminCommand:
         async def perform(request: _Request, _: ShowProgress) -> _Report:
-            if not self.context.consensus.leads:
-                raise NotLeader(f"node {self.context.consensus.node_id} is not the leader; try again")
+            if not self._consensus.leads:
+                raise NotLeader(f"node {self._consensus.node_id} is not the leader; try again")
             return await self.perform(request)
 
         return bind(self.command, perform)
@@ -177,7 +238,9 @@ class _LeaderCommand(Generic[_Request, _Report]):
 class _Watcher:
     """Notifies the services of the applied commands that concern them."""
 
-    context: FeatureContext
+    _metadata: Metadata
+    _mounts: Mounts
+    _groups: Groups
     controller: Controller
     supervisor: Supervisor
     totals: GroupTotals
@@ -188,7 +251,7 @@ class _Watcher:
         operation, kind = command.operation, type(command.operation)
         if kind is RemovePartitionStub and not isinstance(outcome, Done):  # its pin may be outdated
             self.features.wake.set()
-        if not self.context.metadata.state.partitions.in_use or not isinstance(outcome, Done):
+        if not self._metadata.state.partitions.in_use or not isinstance(outcome, Done):
             return
         if kind in _SPANNING:
             self.features.wake.set()
@@ -198,34 +261,34 @@ class _Watcher:
             self.fan_out.attempts[operation.partition] += 1
         elif kind in {PublishMove, RemovePartitionStub}:
             self.totals.changed()
-            self.context.files.mounts.announce_partitions()
+            self._mounts.announce_partitions()
         elif isinstance(operation, Rename) and operation.parent != operation.new_parent:
             if any(inode.is_stub for inode in outcome.inodes):
-                self.context.files.mounts.announce_partitions()
+                self._mounts.announce_partitions()
         elif kind in _SHARED or (isinstance(operation, PutDocument) and operation.kind == TRASH_SETTINGS):
             self.controller.wake()
 
     def groups_changed(self) -> None:
-        self.context.groups.changed()
+        self._groups.changed()
         self.controller.wake()
         self.supervisor.wake()
         self.totals.changed()
-        if self.context.metadata.state.partitions.in_use:
-            self.context.files.mounts.announce_partitions()
+        if self._metadata.state.partitions.in_use:
+            self._mounts.announce_partitions()
 
 
-def _own_older_mounts(context: FeatureContext) -> tuple[str, ...]:
-    connected = (mount for mount in context.files.mounts.all() if mount.peer is not None)
+def _own_older_mounts(mounts: Mounts) -> tuple[str, ...]:
+    connected = (mount for mount in mounts.all() if mount.peer is not None)
     return tuple(shown_text(mount.label) for mount in connected if mount.version < PARTITIONS)
 
 
-async def _older_mounts(context: FeatureContext) -> Sequence[str]:
+async def _older_mounts(peering: Peering, consensus: Consensus, metadata: Metadata, mounts: Mounts) -> Sequence[str]:
     """Return the mounts of all nodes that could not use a partitioned volume. Raises Refusal if a node is offline."""
-    labels = list(_own_older_mounts(context))
-    for node in list(context.metadata.state.nodes()):
-        if node.is_present and node.id != context.consensus.node_id:
+    labels = list(_own_older_mounts(mounts))
+    for node in list(metadata.state.nodes()):
+        if node.is_present and node.id != consensus.node_id:
             try:
-                reply = await context.peering.others.run_on_node(
+                reply = await peering.others.run_on_node(
                     node.id, commands_partitions.OLDER_MOUNTS.name, msgspec.msgpack.encode({})
                 )
             except DwError as failure:

@@ -2,32 +2,47 @@
 
 # ruff: noqa: PLC0415 - the rules and collectors are loaded on first use
 
-from collections.abc import Iterator
-from typing import Final, TypeVar
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import attrs
 import msgspec
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
+from dwd.daemon.wiring.hooks import Hooks
 from dwd.model.errors import BadRequest, DwError
 from dwd.monitoring.sources import MonitoringSource
+from dwd.partitions.groups import Groups
+from dwd.partitions.paths import PartitionPaths
 from dwd.security.audit.core.records import Event
+from dwd.security.audit.trail import AuditTrail
 from dwd.security.posture.io.store import NEVER_RUN, latest_report, put_report
 from dwd.security.posture.security_view import security_overview
 from dwd.servers.admin.server import ShowProgress, bind
+from dwd.servers.admin.services import AdminServices
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.segments.segments import Segments
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire import health, metrics_node
 from dwd.wire.admin import security as commands
-from dwd.wire.admin.audit import AUDIT_VERIFY, OK, SINK_LS
+from dwd.wire.admin.audit import AUDIT_VERIFY, OK, SINK_LS, AuditVerifyReport, SinksReport
 from dwd.wire.admin.command import AdminCommand, Request
 from dwd.wire.admin.overview import ProtectionRow, SecurityOverview
 from dwd.wire.admin.reports import Report
 from dwd.wire.health import Symptom
 from dwd.wire.metric import Reading
 
+if TYPE_CHECKING:
+    from dwd.security.posture.audit import Collector
+
 _SUBJECT: Final = "security audit"
 
 ReportT = TypeVar("ReportT", bound=Report)
+_VerifyLogs = Callable[[], Awaitable[AuditVerifyReport]]
+_ListSinks = Callable[[], Awaitable[SinksReport]]
 
 
 def _refuse_sarif(path: str) -> None:
@@ -39,8 +54,10 @@ def _refuse_sarif(path: str) -> None:
 class _SecurityAudits:
     """The audits of one node, and the latest result."""
 
-    _context: FeatureContext
+    _data_dir: DataDirectory
+    _trail: AuditTrail
     _audit_log: Feature
+    _collectors: Callable[[_VerifyLogs, _ListSinks], dict[type, "Collector"]]
     _latest: commands.SecurityReport | None = None
     _unreadable: str = ""
     _running: trio.Lock = attrs.field(factory=trio.Lock)
@@ -48,22 +65,21 @@ class _SecurityAudits:
     async def load(self) -> None:
         async with self._running:
             try:
-                self._latest = await trio.to_thread.run_sync(latest_report, self._context.data_dir.path)
+                self._latest = await trio.to_thread.run_sync(latest_report, self._data_dir.path)
             except DwError as error:
                 self._unreadable = str(error)
 
     async def audit(self, request: commands.SecurityAuditRequest, show: ShowProgress) -> commands.SecurityReport:
-        from dwd.daemon.wiring.posture_facts import NodeCollectors
         from dwd.security.posture.audit import run_audit
 
         _refuse_sarif(request.sarif)
-        node = NodeCollectors(
-            self._context, lambda: self._run_command(AUDIT_VERIFY, show), lambda: self._run_command(SINK_LS, show)
+        collectors = self._collectors(
+            lambda: self._run_command(AUDIT_VERIFY, show), lambda: self._run_command(SINK_LS, show)
         )
         async with self._running:
-            report = await self._recorded(await run_audit(request, node.by_type(), show))
+            report = await self._recorded(await run_audit(request, collectors, show))
             if not request.rule:  # a few rules say nothing about the others
-                await trio.to_thread.run_sync(put_report, self._context.data_dir.path, report)
+                await trio.to_thread.run_sync(put_report, self._data_dir.path, report)
                 self._latest, self._unreadable = report, ""
         return report
 
@@ -82,7 +98,7 @@ class _SecurityAudits:
         }
         outcome = OK if report.clean else report.outcome
         try:
-            await self._context.audit.record_durably(
+            await self._trail.record_durably(
                 Event(kind="system", action="security audit result", outcome=outcome, detail=detail)
             )
         except DwError as error:
@@ -91,7 +107,7 @@ class _SecurityAudits:
 
     async def report(self, request: commands.SecurityReportRequest, _: ShowProgress) -> commands.SecurityReport:
         _refuse_sarif(request.sarif)
-        return await trio.to_thread.run_sync(latest_report, self._context.data_dir.path) or NEVER_RUN
+        return await trio.to_thread.run_sync(latest_report, self._data_dir.path) or NEVER_RUN
 
     def symptoms(self) -> Iterator[Symptom]:
         if self._unreadable:
@@ -130,10 +146,40 @@ async def _rules(_: commands.SecurityRulesRequest, __: ShowProgress) -> commands
     return listed()
 
 
-def connect(context: FeatureContext, audit_log: Feature) -> Feature:
+def connect(
+    hooks: Hooks,
+    data_dir: DataDirectory,
+    options: ServeOptions,
+    peering: Peering,
+    metadata: Metadata,
+    segments: Segments,
+    admin: AdminServices,
+    trail: AuditTrail,
+    groups: Groups,
+    partition_paths: PartitionPaths,
+    audit_log: Feature,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    audits = _SecurityAudits(context, audit_log)
-    context.admin.overview.security = audits.overview
+
+    def collectors(verify_logs: _VerifyLogs, list_sinks: _ListSinks) -> dict[type, "Collector"]:
+        from dwd.daemon.wiring.posture_facts import NodeCollectors
+
+        return NodeCollectors(
+            data_dir,
+            options,
+            peering,
+            metadata,
+            segments,
+            admin,
+            trail,
+            groups,
+            partition_paths,
+            verify_logs,
+            list_sinks,
+        ).by_type()
+
+    audits = _SecurityAudits(data_dir, trail, audit_log, collectors)
+    hooks.security_overview.fill(audits.overview)
     return Feature(
         commands=(
             bind(commands.SECURITY_AUDIT, audits.audit),

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from dwd.cluster.user_store import REPLICATION, USERS
 from dwd.daemon.feature import Feature
 from dwd.daemon.wiring.geo import GeoServices
+from dwd.daemon.wiring.hooks import Hooks
 from dwd.geo.profiles import KINDS, ProfileGate
 from dwd.geo.user_replication import UserReplicator
 from dwd.model.cluster_version import COMBINED_FEATURES
@@ -158,15 +159,15 @@ def _replicated(replicator: UserReplicator, command: BoundAdminCommand) -> Bound
     return BoundAdminCommand(command.definition, perform) if is_change else command
 
 
-def connect(geo: GeoServices, consensus: Consensus, trail: AuditTrail, features: Sequence[Feature]) -> list[Feature]:
+def connect(
+    hooks: Hooks, geo: GeoServices, consensus: Consensus, trail: AuditTrail, features: Sequence[Feature]
+) -> list[Feature]:
     """Return the features for profiles and for users, which extend the commands of `features`."""
     gate, replicator = geo.profiles, geo.users
     commands = (command for feature in features for command in feature.commands)
-    local = next((command for command in commands if command.definition is compliance.COMPLIANCE_ENABLE), None)
-    if local is None:  # not the root group
-        return []
+    [local] = (command for command in commands if command.definition is compliance.COMPLIANCE_ENABLE)
     profiles = _GroupProfiles(geo.regions.metadata, trail, gate, local)
-    gate.enable = profiles.enable_for_group
+    hooks.enable_profile.fill(profiles.enable_for_group)
 
     def applied(command: Command, _: Outcome) -> None:
         if type(command.operation) is PutDocument:

@@ -3,11 +3,19 @@
 from collections.abc import Iterator, Sequence
 
 from dwd.daemon.cluster_mirroring import ClusterDirectoryMirror
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.geo.upload_sweeper import UploadSweeper
 from dwd.model.region import RegionAdminState
 from dwd.servers.admin.geo import RegionHandlers
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
+from dwd.servers.admin.services import ClusterServices
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.files.api import FileApi
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.maintenance.guarded_clock import GuardedClock
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.metadata.read_views import ReadViews
+from dwd.system.host.data_dir import DataDirectory
 from dwd.wire.admin import conflicts as commands_conflicts
 from dwd.wire.admin import geo
 from dwd.wire.admin import regions as commands_regions
@@ -20,11 +28,19 @@ from dwd.wire.admin.regions import (
 )
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    metadata: Metadata,
+    views: ReadViews,
+    mounts: Mounts,
+    file_api: FileApi,
+    services: ClusterServices,
+    clock: GuardedClock,
+) -> Feature:
     """Return the feature's commands and tasks."""
-    services = context.admin.cluster
-    mirror = ClusterDirectoryMirror(context.data_dir, context.locations, context.metadata.state)
-    sweeper = UploadSweeper(context.metadata, context.views, context.files.mounts, context.files.files, context.clock)
+    mirror = ClusterDirectoryMirror(data_dir, locations, metadata.state)
+    sweeper = UploadSweeper(metadata, views, mounts, file_api, clock)
     handlers = services.regions
     return Feature(
         commands=(*_region_commands(handlers), *_realm_commands(handlers), *conflict_commands(handlers)),

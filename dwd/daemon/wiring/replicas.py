@@ -7,10 +7,11 @@ from itertools import islice
 from typing import Final, get_args
 
 from dwd.cluster.membership import Membership
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.model.ids import NodeId
 from dwd.operations.backup.snapshot_reclaim import SnapshotReclaimer
 from dwd.partitions.core import directory
+from dwd.partitions.groups import Groups
 from dwd.partitions.monitor import GROUP_CODES, REPLICA_CODES
 from dwd.partitions.purge import Purger
 from dwd.partitions.replica import ReplicaService
@@ -31,6 +32,9 @@ from dwd.statemachine.schema.partition_commands import (
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.maintenance.healing import Healer
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.segments.segments import Segments
 from dwd.wire.group_messages import Counters, Finding, ReplicaReport
 
 _FINDINGS_MAX: Final = 64
@@ -48,23 +52,23 @@ def service(consensus: Consensus, files: MountServices, admin: AdminServices, me
     )
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(consensus: Consensus, metadata: Metadata, segments: Segments, healer: Healer, groups: Groups) -> Feature:
     """Return the feature's tasks."""
-    purger, expiry = Purger(context.metadata), BarrierExpiry(context.metadata)
+    purger, expiry = Purger(metadata), BarrierExpiry(metadata)
 
     def applied(command: Command, _: Outcome) -> None:
         if type(command.operation) in {ReleasePartition, CancelImport}:
             purger.wake()
         elif type(command.operation) in {ActivatePartition, CancelExport}:  # writes were refused during the pause
-            context.segments.request_sweep()
-            context.admin.healer.relist()  # no group has healed it meanwhile
+            segments.request_sweep()
+            healer.relist()  # no group has healed it meanwhile
         elif type(command.operation) in _BARRIER_COMMANDS:
             expiry.changed.set()
 
-    context.consensus.on_applied.append(applied)
+    consensus.on_applied.append(applied)
     return Feature(
-        tasks=(context.groups.own.files.run,),
-        leader_tasks=(purger.run, expiry.run, SnapshotReclaimer(context.metadata).run),
+        tasks=(groups.own.files.run,),
+        leader_tasks=(purger.run, expiry.run, SnapshotReclaimer(metadata).run),
     )
 
 

@@ -5,9 +5,12 @@ import zlib
 from functools import cache, partial
 from pathlib import Path
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.config import ServeOptions
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.model.tiers import Tier
 from dwd.model.units import NS_PER_S
+from dwd.monitoring.health import Health
 from dwd.monitoring.readiness import has_leader, has_storage
 from dwd.monitoring.slo.commands import SloCommands
 from dwd.monitoring.slo.core.samples import Cause, Moment
@@ -17,23 +20,36 @@ from dwd.monitoring.slo.settings import SloSettings
 from dwd.monitoring.slo.store import HistoryStore
 from dwd.monitoring.slo.tracker import Tracker
 from dwd.monitoring.sources import MonitoringSource
+from dwd.monitoring.status import StatusService
 from dwd.servers.admin.server import bind
-from dwd.system.host.data_dir import SLO_HISTORY
+from dwd.storage.bricks.io.locations import BrickLocations
+from dwd.storage.files.mounts import Mounts
+from dwd.storage.metadata.metadata import Metadata
+from dwd.system.host.data_dir import SLO_HISTORY, DataDirectory
 from dwd.system.host.wall_clock import BootClock, SystemClock
 from dwd.wire import health
 from dwd.wire.admin import slo as commands_slo
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(
+    data_dir: DataDirectory,
+    locations: BrickLocations,
+    options: ServeOptions,
+    peering: Peering,
+    metadata: Metadata,
+    mounts: Mounts,
+    status_service: StatusService,
+    node_health: Health,
+) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    identity, mounts = context.locations.identity, context.files.mounts
-    store = HistoryStore(HistoryFile(context.data_dir.path / SLO_HISTORY))
+    identity = locations.identity
+    store = HistoryStore(HistoryFile(data_dir.path / SLO_HISTORY))
     store.load()
-    settings = SloSettings(context.metadata, store, context.options.tier or Tier.INDIVIDUAL)
+    settings = SloSettings(metadata, store, options.tier or Tier.INDIVIDUAL)
     tracker = Tracker(
         store=store,
         now=_now,
-        probe=partial(_probe, context),
+        probe=partial(_probe, mounts, status_service, node_health),
         take_requests=mounts.measures.take_requests,
         latency_ms=lambda: settings.objectives().latency_ms,
         loaded=mounts.loaded,
@@ -41,15 +57,15 @@ def connect(context: FeatureContext) -> Feature:
     commands = SloCommands(
         node=identity.node,
         volume=identity.volume.hex(),
-        metadata=context.metadata,
+        metadata=metadata,
         tracker=tracker,
         settings=settings,
-        call_node=context.peering.others.run_on_node,
+        call_node=peering.others.run_on_node,
     )
     monitor = SloMonitor(tracker, settings.objectives)
 
     async def track() -> None:
-        if not context.peering.is_witness:  # a witness serves no files
+        if not peering.is_witness:  # a witness serves no files
             await tracker.run()
 
     return Feature(
@@ -65,14 +81,18 @@ def connect(context: FeatureContext) -> Feature:
     )
 
 
-def _probe(context: FeatureContext) -> Cause:
+def _probe(mounts: Mounts, status_service: StatusService, node_health: Health) -> Cause:
     """Return why the node cannot serve. It reads only state in memory, so it wakes no disk and no other node."""
-    status, is_active = context.admin.status_service, context.admin.health.was_active
-    if not context.files.mounts.loaded.is_set():
+    is_active = node_health.was_active
+    if not mounts.loaded.is_set():
         return Cause.STARTING
-    if not has_leader(status):
+    if not has_leader(status_service):
         return Cause.NO_LEADER
-    if not has_storage(status) or is_active(health.BUCKET_UNAVAILABLE) or is_active(health.DATABASE_UNAVAILABLE):
+    if (
+        not has_storage(status_service)
+        or is_active(health.BUCKET_UNAVAILABLE)
+        or is_active(health.DATABASE_UNAVAILABLE)
+    ):
         return Cause.NO_STORAGE
     return Cause.NONE
 

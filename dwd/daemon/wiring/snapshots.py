@@ -1,18 +1,20 @@
 """Wiring of snapshots."""
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.backup.snapshots import Snapshots
+from dwd.partitions.groups import Groups
 from dwd.servers.admin.server import bind
+from dwd.servers.mount.services import MountServices
+from dwd.storage.maintenance.guarded_clock import GuardedClock
+from dwd.storage.metadata.metadata import Metadata
+from dwd.storage.metadata.read_views import ReadViews
 from dwd.wire.admin.snapshots import SNAPSHOT_CREATE, SNAPSHOT_DIFF, SNAPSHOT_LS, SNAPSHOT_RESTORE, SNAPSHOT_RM
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(metadata: Metadata, views: ReadViews, files: MountServices, groups: Groups, clock: GuardedClock) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    files = context.files
-    snapshots = Snapshots(
-        context.metadata, files.mounts, files.files, files.reader, context.views, context.clock, context.groups
-    )
+    snapshots = Snapshots(metadata, files.mounts, files.files, files.reader, views, clock, groups)
     return Feature(
         commands=(
             bind(SNAPSHOT_CREATE, lambda request, _: snapshots.create(request)),

@@ -7,12 +7,14 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
 from dwd.model.errors import DwError
 from dwd.monitoring.sources import MonitoringSource
 from dwd.operations.upgrade.core.journal import Journal
+from dwd.operations.upgrade.finalize import Upgrade
 from dwd.operations.upgrade.io.journal_files import observe_journal
 from dwd.servers.admin.server import bind
+from dwd.system.host.data_dir import DataDirectory
 from dwd.system.runtime.background import run_periodic
 from dwd.wire import health
 from dwd.wire.admin.overview import ProtectionRow
@@ -54,9 +56,9 @@ class _JournalWatcher:
             )
 
 
-def connect(context: FeatureContext) -> Feature:
+def connect(data_dir: DataDirectory, upgrade: Upgrade) -> Feature:
     """Return the feature's commands, tasks and reports."""
-    watcher, upgrade = _JournalWatcher(context.data_dir.path), context.admin.upgrade
+    watcher = _JournalWatcher(data_dir.path)
     return Feature(
         commands=(  # not routed, because the leader may run a release that lacks them
             bind(UPGRADE_STATUS, lambda _, __: upgrade.status()),

@@ -1,21 +1,27 @@
 """Wiring of users and client-only mounts."""
 
+from collections.abc import Callable
 from typing import cast
 
 import attrs
 import msgspec
 
 from dwd.cluster.users import Users
-from dwd.daemon.feature import Feature, FeatureContext
+from dwd.daemon.feature import Feature
+from dwd.daemon.peering import Peering
 from dwd.model.errors import Refusal
 from dwd.monitoring.access import AccessMonitor
+from dwd.monitoring.rejections import Rejections
 from dwd.monitoring.sources import MonitoringSource
+from dwd.security.audit.trail import AuditTrail
 from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
+from dwd.servers.mount.services import MountServices
 from dwd.servers.peer.remote_mounts import RemoteMountServer
 from dwd.wire.admin import users as commands
 from dwd.wire.admin.protocol import decode_arguments
 from dwd.wire.admin.quotas import QUOTA_BOUNDARY, QUOTA_RM, BoundaryReport, BoundaryRequest
 from dwd.wire.admin.reports import Report
+from dwd.wire.remote_mount import Enrolled
 
 
 @attrs.define(eq=False)
@@ -48,17 +54,24 @@ class _Boundaries:
         return await self._commands[QUOTA_RM.name].perform(arguments, show)
 
 
-def connect(context: FeatureContext) -> Feature:
-    """Return the feature's commands, tasks and reports."""
-    users, rejections = context.admin.users, context.admin.rejections
-    mounts = RemoteMountServer(users, context.files, rejections, context.peering.enroll_mount, context.audit.logins)
+def connect(
+    peering: Peering,
+    files: MountServices,
+    users: Users,
+    rejections: Rejections,
+    trail: AuditTrail,
+    enroll: Callable[[str, bytes], Enrolled],
+    routing: Feature,
+) -> tuple[Feature, Feature]:
+    """Return `routing`, which sends quota commands to their groups, and after it the feature that guards them."""
+    mounts = RemoteMountServer(users, files, rejections, enroll, trail.logins)
     boundaries = _Boundaries(users)
     monitor = AccessMonitor(users, rejections, lambda: mounts.connected)
 
     async def accept_mounts() -> None:
-        context.peering.remote_mounts = mounts
+        peering.accept_mounts(mounts)
 
-    return Feature(
+    return routing, Feature(
         commands=(
             bind(commands.USER_ADD, boundaries.add_user),
             bind(commands.USER_LS, lambda _, __: users.show()),

@@ -14,6 +14,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import DwError, RegionNotTrusted, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.limits import SEGMENT_BYTES_MAX
@@ -59,6 +60,9 @@ class _RegionNodeConnection(RpcConnection):
     payload_max = SEGMENT_BYTES_MAX
     refused_s = 2.0  # the region does not know this one yet, or has paused it
     sends_traces = False  # traces stay within a region: remote regions do not accept trace envelopes
+
+    def __init__(self, peer: PeerEndpoint, credentials: Credentials) -> None:
+        super().__init__(peer, credentials, version=lambda: BASELINE)  # each region has its own cluster version
 
     async def probe(self, late_s: float) -> PeerReply | DwError | None:
         """Return the outcome of a probe, or None if it is late."""

@@ -131,7 +131,7 @@ class _Stream:
 class FeedServer:
     """The replication feed server, which runs on every node."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
         self,
         metadata: Metadata,
         segments: Segments,
@@ -139,6 +139,8 @@ class FeedServer:
         rate: Callable[[RegionId], int],
         applied: Callable[[], LogIndex],
         deferred_acks: DeferredAcks,
+        *,
+        history: Callable[[], LogHistory],
     ) -> None:
         """Initialize the server.
 
@@ -146,7 +148,7 @@ class FeedServer:
         of the local log.
         """
         self._applied = applied
-        self.history: Callable[[], LogHistory] = LogHistory  # of the applied entries
+        self.history: Final = history  # of the applied entries
         self._deferred_acks = deferred_acks
         self._rate = rate
         self._streams: dict[RegionId, _Stream] = {}  # each region's latest stream

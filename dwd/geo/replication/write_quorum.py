@@ -55,7 +55,7 @@ class WriteQuorum:
     state: State
     clock: SteadyClock
     target: LagTarget = attrs.field(factory=LagTarget)
-    is_alone: Callable[[], bool] = lambda: True  # whether this is the region's only node
+    is_alone: Callable[[], bool] = attrs.field(kw_only=True)  # whether this is the region's only node
     deferred_acks: DeferredAcks = attrs.field(init=False)
     _wakeup: trio.Event = attrs.field(factory=trio.Event, init=False)
     _last_blocking_write: LogIndex = attrs.field(default=LogIndex(0), init=False)  # last write that blocks later ones

@@ -76,7 +76,7 @@ class DivergentExporter:
     reader: FileReader
     state: State
     files: ExportStore
-    audit: Callable[[str, str], Awaitable[None]] | None = None  # records a sealed file's path and its export
+    audit: Callable[[str, str], Awaitable[None]]  # records a sealed file's path and its export
 
     async def keep(self, region: RegionId) -> None:
         """Export the divergent changes in all realms of a primary region. Raises StoreFailed or SegmentLost."""
@@ -123,7 +123,7 @@ class DivergentExporter:
         for path, inode in found:
             escaped = _escape_reserved(path)
             await self._copy(name, _INCOMPLETE + escaped if has_missing(self.state, inode.number) else escaped, inode)
-            if inode.is_sealed and self.audit is not None:
+            if inode.is_sealed:
                 await self.audit(shown_name(path), name)
         await trio.to_thread.run_sync(self.files.finish, name)
         _log.warning("%d files that region %d does not have were saved in unshipped/%s", len(found), primary, name)

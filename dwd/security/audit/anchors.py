@@ -50,10 +50,18 @@ def row_of(log: str, anchor: Anchor) -> LogRow:
 class Anchors:
     """The anchors of one node's logs."""
 
-    def __init__(self, metadata: Metadata, node: int, trail: AuditTrail, writer: AuditWriter) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        node: int,
+        trail: AuditTrail,
+        writer: AuditWriter,
+        *,
+        needed_from: Callable[[], int | None],
+    ) -> None:
         self.documents = anchor_documents(metadata)
         self.problem = ""  # why the latest attempt to anchor failed
-        self.needed_from: Callable[[], int | None] = lambda: None  # the first record that a sink still lacks
+        self.needed_from: Final = needed_from  # the first record that a sink still lacks
         self.prune_now = Wakeup()
         self._metadata, self._node, self._trail, self._writer = metadata, node, trail, writer
         self._anchoring = trio.Lock()

@@ -188,8 +188,7 @@ class AuditCommands:
 
         def change(_: AuditSettings | None) -> AuditSettings:
             after = replace(self.trail.settings, **given)
-            for policy in self.trail.policies:
-                policy(after)
+            self.trail.check_change(after)
             return after
 
         await self.metadata.refresh()
@@ -210,8 +209,7 @@ class AuditCommands:
         def create(before: Sink | None) -> Sink:
             if before is not None:
                 raise NameTaken(f"sink {name!r} already exists; remove it first")
-            for policy in self.trail.policies:
-                policy(sink)
+            self.trail.check_change(sink)
             return sink
 
         await self.metadata.refresh()

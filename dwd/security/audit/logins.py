@@ -27,12 +27,17 @@ class LoginMonitor:
     """The authentication attempts that a node and its gateways have seen. The admin socket does not use it."""
 
     def __init__(
-        self, record: Callable[[Event], None], report: Callable[[HealthCode, str, str], None], now: Callable[[], float]
+        self,
+        record: Callable[[Event], None],
+        report: Callable[[HealthCode, str, str], None],
+        now: Callable[[], float],
+        *,
+        owner_of: Callable[[str], str],
     ) -> None:
         self.counts = FailureCounts()
         self.failures = 0  # since the daemon started
         self.changed = trio.Event()  # set when the counts should be saved
-        self.owner_of: Callable[[str], str] = lambda _: ""  # the user who has an access key
+        self.owner_of: Final = owner_of  # the user who has an access key
         self._record, self._report, self._now = record, report, now
         self._throttle = Throttle()
 

@@ -13,7 +13,7 @@ import trio
 
 from dwd.cluster.users import Users
 from dwd.model.cluster_version import AUDITED_MOUNTS
-from dwd.model.errors import DwError, NamespaceRefusal, NotPermitted, StoreFailed, Unreachable
+from dwd.model.errors import DwError, NamespaceRefusal, NotPermitted, StoreFailed
 from dwd.model.escaping import read_name
 from dwd.model.ids import InodeNumber
 from dwd.model.mount_audit import AuditPolicy, FileAccess, FilePath
@@ -45,16 +45,12 @@ class AuditedDirectory(msgspec.Struct, frozen=True):
     since: int
 
 
-async def _unavailable(_: Sequence[FileAccess]) -> float:
-    raise Unreachable("this process has no audit log")
-
-
 @attrs.define(eq=False)
 class MountAuditing:
     """What the mount connections of a daemon or a group process need: the policy, and a means to record."""
 
-    policy: AuditPolicy | None = None
-    record: Callable[[Sequence[FileAccess]], Awaitable[float]] = _unavailable  # see AccessRecorder.record
+    policy: AuditPolicy | None
+    record: Callable[[Sequence[FileAccess]], Awaitable[float]]  # see AccessRecorder.record
     observers: set[Callable[[], None]] = attrs.Factory(set)  # one for each connection
 
     def set_policy(self, policy: AuditPolicy | None) -> None:

@@ -39,12 +39,20 @@ class Submission:
 class AuditTrail:
     """The queue of a node's audit events, which dwd.security.audit.writer stores."""
 
-    def __init__(self, metadata: Metadata, clock: WallClock) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        clock: WallClock,
+        *,
+        check_change: Policy,
+        required_days: Callable[[], int],
+        owner_of: Callable[[str], str],
+    ) -> None:
         self.setting_documents = Documents(metadata, "audit settings", AuditSettings, 1)
         self.sink_documents = Documents(metadata, "audit sinks", Sink, SINKS_MAX)
-        self.policies: list[Policy] = []  # each may raise Refusal for new settings or a new sink
-        self.required_days: Callable[[], int] = lambda: 0  # the retention that compliance profiles require
-        self.logins = LoginMonitor(self.record, self.report, lambda: self.now_ms() / 1000)
+        self.check_change: Final = check_change  # may raise Refusal for new settings or a new sink
+        self.required_days: Final = required_days  # the retention that compliance profiles require
+        self.logins = LoginMonitor(self.record, self.report, lambda: self.now_ms() / 1000, owner_of=owner_of)
         self.problem = ""  # why events cannot be written at present
         self.dropped = 0  # since the daemon started
         self._metadata = metadata

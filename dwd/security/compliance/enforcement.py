@@ -49,14 +49,11 @@ def is_protected(state: State) -> bool:
     )
 
 
-class Enforcer:
-    """The checks that other services call. Each raises NotPermitted."""
+class ProfileRules:
+    """The checks that depend only on the enabled profiles. Each raises NotPermitted."""
 
-    def __init__(self, metadata: Metadata, trail: AuditTrail) -> None:
+    def __init__(self, metadata: Metadata) -> None:
         self.documents = Documents(metadata, COMPLIANCE_PROFILES, Enabled, len(PROFILES))
-        self._metadata, self._trail = metadata, trail
-        self.objection: Callable[[Client], str] = lambda _: ""  # a further reason to refuse a client
-        self._refused: dict[tuple[ClientKind, str], float] = {}
 
     def enabled(self) -> list[Profile]:
         """Return the profiles that are enabled in this node's state."""
@@ -94,13 +91,23 @@ class Enforcer:
                         profile, f"refuses `{command.name}`, which exposes files without a record of each read"
                     )
 
+
+class Enforcer(ProfileRules):
+    """The rules, and the checks that also write to the audit log."""
+
+    def __init__(self, metadata: Metadata, trail: AuditTrail, objection: Callable[[Client], str]) -> None:
+        super().__init__(metadata)
+        self._metadata, self._trail = metadata, trail
+        self._objection = objection  # a further reason to refuse a client
+        self._refused: dict[tuple[ClientKind, str], float] = {}
+
     def check_client(self, client: Client) -> None:
         """Refuse a client or endpoint, and record that."""
         for profile in self.enabled():
             if objection := profile.objection(client, self._metadata.state.version):
                 self._record_refusal(client)
                 raise _refusal(profile, f"refuses this {client.kind}: {objection[1]}")
-        if reason := self.objection(client):
+        if reason := self._objection(client):
             self._record_refusal(client)
             raise NotPermitted(reason)
 

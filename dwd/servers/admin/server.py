@@ -264,8 +264,8 @@ class AdminGateway:
         stall_timeout: StallTimeout,
         role_of: Callable[[str], Awaitable[Role | None]] | None = None,
         rejections: Rejections | None = None,
-        observers: Sequence[CommandObserver] = (),
-        guards: Sequence[Callable[[AnyAdminCommand], None]] = (),
+        observers: Sequence[CommandObserver],
+        guards: Sequence[Callable[[AnyAdminCommand], None]],
         forward: Forward | None = None,
     ) -> None:
         """Initialize the server. Without `role_of`, every delegated call is refused."""

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import attrs
+import trio
 
 from dwd.cluster.ca_rotation import CaRotator
 from dwd.cluster.cluster import Cluster
@@ -60,11 +61,11 @@ class AdminServices:
     fsck: Fsck
     bricks: BrickOperations
     brick_replacer: BrickReplacer
-    questions: PlacementReports
+    placement_reports: PlacementReports
     protection_operations: ProtectionOperations
     scrubber: Scrubber
     healer: Healer
-    mover: Rebalancer
+    rebalancer: Rebalancer
     throttle: BackgroundThrottle
     cluster: ClusterServices
     metrics_collector: MetricsCollector
@@ -74,5 +75,5 @@ class AdminServices:
     upgrade: Upgrade
     users: Users
     rejections: Rejections
-    on_stop: list[Callable[[], None]] = attrs.Factory(list)  # called by `dwd stop`
-    on_use: list[Callable[[], Awaitable[None]]] = attrs.field(factory=list)  # these wake a dormant node
+    wake: Callable[[], Awaitable[None]]  # wakes a dormant node
+    stop_requested: trio.Event = attrs.Factory(trio.Event)  # set by `dwd stop`

@@ -12,7 +12,7 @@ from dwd.wire import messages as wire
 
 
 def read_tree(
-    state: State, session: SessionId, request: wire.ReadTree, is_allowed: Callable[[InodeNumber], bool] = bool
+    state: State, session: SessionId, request: wire.ReadTree, is_allowed: Callable[[InodeNumber], bool]
 ) -> wire.Tree:
     """Return the reply to ReadTree."""
     directories = list_tree(state, (request.number, *request.others), request.limit, is_allowed)
@@ -34,7 +34,7 @@ async def read_neighbors(
     reader: FileReader,
     session: SessionId,
     number: InodeNumber,
-    is_allowed: Callable[[InodeNumber], bool] = bool,
+    is_allowed: Callable[[InodeNumber], bool],
 ) -> tuple[wire.Neighbors, Buffer]:
     """Return the reply to ReadNeighbors, and its payload. Raises SegmentLost."""
     covering = leases.table(state).covering

@@ -39,8 +39,8 @@ class MountServices:
     tracing: Tracing
     strong: StrongReads
     recent: BoundedStaleness
-    partitions: PartitionAccess = attrs.field(factory=PartitionAccess)
-    auditing: MountAuditing = attrs.field(factory=MountAuditing)
+    partitions: PartitionAccess
+    auditing: MountAuditing
     links: LinkFinder = attrs.field(factory=LinkFinder)
 
 

@@ -11,7 +11,7 @@ limited. A malformed stream closes its connection and never stops the daemon.
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from types import MappingProxyType
 from typing import Final
 
@@ -99,9 +99,9 @@ class PeerServices:
     mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
     renew: Callable[[RenewExpired], Renewed]  # raises DwError unless the certificate is that of a member
     clones: CloneGuard
-    logins: LoginMonitor | None = None
-    groups: Callable[[Purpose, PeerStream], Awaitable[None]] | None = None  # serves the purposes for groups
-    histories: HistoryCheck | None = None
+    logins: LoginMonitor
+    groups: Callable[[Purpose, PeerStream], Awaitable[None]]  # serves the purposes for groups
+    histories: HistoryCheck
 
 
 @attrs.define(eq=False)
@@ -193,16 +193,14 @@ class PeerGateway:
                 with trio.move_on_after(_JOINING_S_MAX):
                     await self._serve_joining(frames, connection.slot)
             case _:
-                if self._services.groups is not None:
-                    await self._services.groups(hello.purpose, frames.stream)
+                await self._services.groups(hello.purpose, frames.stream)
 
     async def _serve_region(self, frames: PeerFrames, hello: PeerHello) -> None:
         services = self._services
         volume = frames.stream.volume or services.volume
 
         def known(caller: VolumeId) -> RegionId:
-            if services.histories is not None:  # a clone may conflict with its original only later
-                services.histories.check_region(caller, hello.history)
+            services.histories.check_region(caller, hello.history)  # a clone may conflict with its original only later
             return services.regions.known(caller)
 
         regions = attrs.evolve(services.regions, known=known)
@@ -255,7 +253,8 @@ class PeerGateway:
 
     def _compare_histories(self, hello: PeerHello, stream: PeerStream) -> LogHistory | None:
         """Check the caller's history, and return the one for the reply. Raises HistoryForked, Unreachable."""
-        if (histories := self._services.histories) is None or hello.purpose is Purpose.JOIN:
+        histories = self._services.histories
+        if hello.purpose is Purpose.JOIN:
             return None
         histories.check_peer(stream.volume or self._services.volume, hello.node, hello.history)
         return None if hello.history is None or hello.purpose is Purpose.BRICKS else histories.own()
@@ -370,8 +369,7 @@ class PeerGateway:
 
     def _token_attempt(self, stream: PeerStream, via: str) -> AbstractContextManager[None]:
         """Return the context that records the use of a join token. Raises Overloaded if the peer is throttled."""
-        if (logins := self._services.logins) is None:
-            return nullcontext()
+        logins = self._services.logins
         source = stream.remote.partition(" port ")[0]
         logins.admit(via, "(join token)", source)
         return logins.attempt(via, "(join token)", source)

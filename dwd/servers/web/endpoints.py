@@ -37,9 +37,9 @@ class MonitoringEndpoints:
     unready: Callable[[], Sequence[str]]  # the reasons why the node is not ready
     is_local: bool  # listening on loopback only
     token: str | None  # None: no authentication
-    dashboard: WebUi | None = None  # None: the web UI is disabled
-    logins: LoginMonitor | None = None  # None: attempts are not recorded
-    before_scrape: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    dashboard: WebUi | None  # None: the web UI is disabled
+    logins: LoginMonitor
+    before_scrape: Callable[[], Awaitable[None]]
 
     async def handle(self, request: HttpRequest) -> HttpResponse | HttpStreamingResponse:
         """Return the response to a request."""
@@ -58,11 +58,10 @@ class MonitoringEndpoints:
 
     def untrusted(self, client: str) -> None:
         """Record that a client had no acceptable certificate."""
-        if self.logins is not None:
-            self.logins.note("metrics", "(metrics certificate)", client, WRONG_CREDENTIAL)
+        self.logins.note("metrics", "(metrics certificate)", client, WRONG_CREDENTIAL)
 
     async def _dashboard(self, dashboard: WebUi, request: HttpRequest) -> HttpResponse | HttpStreamingResponse:
-        if self.logins is None or request.path != LOGIN_PATH:
+        if request.path != LOGIN_PATH:
             return await dashboard.handle(request)
         self.logins.admit("dashboard", _LINK, request.client)
         page = await dashboard.handle(request)
@@ -81,12 +80,11 @@ class MonitoringEndpoints:
             return True
         given = request.headers.get("authorization", "").encode("latin-1")
         is_valid = compare_digest(given, f"Bearer {self.token}".encode())
-        if self.logins is not None:
-            self.logins.admit("metrics", _SCRAPER, request.client)
-            if is_valid:
-                self.logins.trust(_SCRAPER, request.client)
-            else:
-                self.logins.note("metrics", _SCRAPER, request.client, WRONG_CREDENTIAL if given else _NO_CREDENTIAL)
+        self.logins.admit("metrics", _SCRAPER, request.client)
+        if is_valid:
+            self.logins.trust(_SCRAPER, request.client)
+        else:
+            self.logins.note("metrics", _SCRAPER, request.client, WRONG_CREDENTIAL if given else _NO_CREDENTIAL)
         return is_valid
 
     async def _metrics(self, request: HttpRequest) -> HttpResponse:

@@ -81,8 +81,8 @@ HttpHandler = Callable[[HttpRequest], Awaitable[HttpResponse | HttpStreamingResp
 async def serve_http(
     listener: Listener,
     handler: HttpHandler,
-    posts: Collection[str] = (),
-    untrusted: Callable[[str], None] = lambda _: None,
+    posts: Collection[str],
+    untrusted: Callable[[str], None],
     proxies: TrustedProxies = NO_PROXIES,
 ) -> None:
     """Serve HTTP until cancelled. The paths in `posts` accept only POST.

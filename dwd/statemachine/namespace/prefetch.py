@@ -30,7 +30,7 @@ class TreeDirectory(msgspec.Struct, frozen=True, array_like=True):
 
 
 def list_tree(
-    state: State, roots: Sequence[InodeNumber], limit: int, is_allowed: Callable[[InodeNumber], bool] = bool
+    state: State, roots: Sequence[InodeNumber], limit: int, is_allowed: Callable[[InodeNumber], bool]
 ) -> Iterator[TreeDirectory]:
     """Yield directories depth first, with at most `limit` entries in total.
 

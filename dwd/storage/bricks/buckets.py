@@ -6,7 +6,6 @@ from functools import partial
 from typing import Final, TypeAlias
 
 import msgspec
-import trio
 
 from dwd.model.buckets import BUCKET_BRICKS, BUCKET_DOMAIN, FIRST_BUCKET, NO_NODE
 from dwd.model.errors import BrickFault, NamespaceRefusal, Overloaded
@@ -53,11 +52,13 @@ def listed_partitions(state: State, group: int) -> list[int] | None:
 class Buckets:
     """The bucket bricks of a volume."""
 
-    def __init__(self, metadata: Metadata, open_bucket: OpenBucket) -> None:
+    def __init__(
+        self, metadata: Metadata, open_bucket: OpenBucket, *, check_new: Callable[[], Awaitable[None]]
+    ) -> None:
         self._metadata = metadata
         self._open_bucket = open_bucket
         self._documents = Documents(metadata, DOCUMENT_KIND, BucketLocation, len(BUCKET_BRICKS))
-        self.check_new: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint  # may refuse to add a bucket
+        self.check_new: Final = check_new  # may refuse to add a bucket
 
     @property
     def present(self) -> BrickRecord | None:

@@ -205,11 +205,11 @@ class ShardRead:
 class BrickCalls:
     """The single entry point for shard reads and writes."""
 
-    def __init__(self, bricks: Bricks) -> None:
+    def __init__(self, bricks: Bricks, *, owns: Callable[[SegmentId], bool]) -> None:
         self._bricks = bricks
         self._calls = trio.CapacityLimiter(_CALLS_MAX)
         self._bucket_calls = trio.CapacityLimiter(_CALLS_MAX)  # separate, so that an outage does not block the disks
-        self.owns: Callable[[SegmentId], bool] = lambda _: True  # false if another group may refer to the segment
+        self.owns: Final = owns  # false if another group may refer to the segment
         self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick
 
     def _limiter(self, brick: Brick) -> trio.CapacityLimiter:

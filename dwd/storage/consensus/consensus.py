@@ -42,7 +42,7 @@ from dwd.storage.consensus.joined_commands import joined_runs
 from dwd.storage.consensus.linearizable_reads import LinearizableReads
 from dwd.storage.consensus.local_durability import LocalDurability
 from dwd.storage.consensus.membership_view import GroupView
-from dwd.storage.consensus.replicas import NOBODY, RESTING_NS, Replicas
+from dwd.storage.consensus.replicas import RESTING_NS, Replicas
 from dwd.storage.consensus.reply_batching import ReplyBatch
 from dwd.storage.consensus.row_hashes import RowHashes
 from dwd.storage.consensus.snapshots import ConsensusParts, SnapshotCallbacks, SnapshotManager
@@ -111,14 +111,17 @@ def statistics_of(node: RaftNode, wal: Wal, store: DurableStore, durability: Dur
 class Consensus(GroupView):
     """The owner of one group's Raft node, WAL and state store."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
         self,
         node: RaftNode,
         positions: RecordPositions,
         wal: Wal,
         store: DurableStore,
         state: State,
-        replicas: Replicas = NOBODY,
+        replicas: Replicas,
+        *,
+        log_needed_from: Callable[[LogIndex], LogIndex],
+        mark_diverged: Callable[[str], None],
     ) -> None:
         self.status = GroupStatus(node)
         super().__init__(node, store, self.status, self._process_pending)
@@ -133,15 +136,22 @@ class Consensus(GroupView):
         self.syncs: SyncBatcher = self._durability
         self.reads = LinearizableReads(node, store, self.status, self._clock, self._process_pending)
         rows = RowHashes(store, replicas.version)
-        self.hashes = StateHashes(replicas.hash_entries, rows, self.status, replicas.calls, node.id)
-        self.hashes.diverged = self._durability.fail
+        self.hashes = StateHashes(
+            replicas.hash_entries,
+            rows,
+            self.status,
+            replicas.calls,
+            node.id,
+            mark=mark_diverged,
+            diverged=self._durability.fail,
+        )
         parts = ConsensusParts(node, store, state, self.status, self._durability)
         callbacks = SnapshotCallbacks(
             self._write_eventually, self._installed, lambda message: self.receive([message]), self.hashes.compare_at
         )
         self.snapshots = SnapshotManager(parts, replicas, callbacks)
         self.on_applied: list[Callable[[Command, Outcome], None]] = []
-        self.log_needed_from: Callable[[LogIndex], LogIndex] = lambda index: index  # lowered to keep more of the WAL
+        self.log_needed_from: Final = log_needed_from  # lowered to keep more of the WAL
         self._batch: list[_Proposal] = []
         self._waiting: deque[_Proposal] = deque()  # proposed by this node in one term, in order
         self._waiting_term = Term(0)

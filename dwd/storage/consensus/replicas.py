@@ -29,7 +29,7 @@ class Replicas:
     policy: SnapshotPolicy = attrs.field(factory=SnapshotPolicy)
     tick_s: float = TICK_S
     hash_entries: int = 4096  # replicas compare state hashes every this many log entries
-    high_water_mark: HighWaterMarkStore = attrs.field(factory=lambda: NullHighWaterMark())  # noqa: PLW0108  # defined below
+    high_water_mark: HighWaterMarkStore = attrs.field(kw_only=True)
     version: str = ""  # identifies the program and its row-writing sources; rows are compared only within one version
 
 
@@ -74,4 +74,4 @@ class ConstantClock:
         return 0
 
 
-NOBODY: Final = Replicas(NoPeers(), NoPeers(), ConstantClock(), None)
+NOBODY: Final = Replicas(NoPeers(), NoPeers(), ConstantClock(), None, high_water_mark=NullHighWaterMark())

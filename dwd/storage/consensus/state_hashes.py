@@ -54,8 +54,16 @@ class _Tie:
 class StateHashes:
     """The window hashes of one replica, and their comparison with other replicas."""
 
-    def __init__(
-        self, entries: int, rows: RowHashes, status: GroupStatus, calls: ReplicaCalls, node_id: NodeId
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
+        self,
+        entries: int,
+        rows: RowHashes,
+        status: GroupStatus,
+        calls: ReplicaCalls,
+        node_id: NodeId,
+        *,
+        mark: Callable[[str], None],
+        diverged: Callable[[InvariantViolated], None],
     ) -> None:
         """Initialize the hasher. A window is `entries` log entries, including those that are not commands."""
         self._entries = entries
@@ -70,8 +78,8 @@ class StateHashes:
         self._compared: dict[NodeId, LogIndex] = {}  # index up to which each node has been compared
         self._divergent: dict[NodeId, LogIndex] = {}  # members that diverged from the majority, and at which index
         self._tie: _Tie | None = None
-        self.mark: Callable[[str], None] = lambda _: None  # persists this replica's divergence for its next start
-        self.diverged: Callable[[InvariantViolated], None] = lambda _: None
+        self.mark: Final = mark  # persists this replica's divergence for its next start
+        self.diverged: Final = diverged
         status.on_alone = self.forget  # a single node computes no hashes
 
     @property

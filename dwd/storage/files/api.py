@@ -124,7 +124,7 @@ class FileApi:
     _leases: LeaseRecaller
     _forwarder: PrimaryForwarder
     _quorum: RegionQuorum
-    _check_log_space: Callable[[SessionId, Mutate | Store], None] = lambda _, __: None  # raises NoSpace
+    _check_log_space: Callable[[SessionId, Mutate | Store], None]  # raises NoSpace
     _batches: BatchWriter = attrs.field(
         init=False,
         default=attrs.Factory(lambda api: BatchWriter(api._metadata, api._writer, api._space), takes_self=True),  # noqa: SLF001

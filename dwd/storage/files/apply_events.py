@@ -53,7 +53,7 @@ class ApplyEventDispatcher:
     nodes_changed: Callable[[], None]
     authority_changed: Callable[[], None]
     regions_changed: Callable[[], None]
-    gained_session: Callable[[NodeId], None] = lambda _: None
+    gained_session: Callable[[NodeId], None]
 
     def applied(self, command: Command, outcome: Outcome) -> None:
         """Notify the services affected by a command."""

@@ -12,9 +12,9 @@ _GATEWAYS: Final = frozenset({ClientKind.GATEWAY, ClientKind.PLAINTEXT_GATEWAY, 
 class ClientGate:
     """The admitted clients, by the function that disconnects each. Their servers limit their number."""
 
-    def __init__(self) -> None:
-        self.check: Callable[[Client], None] = lambda _: None  # raises NotPermitted
-        self.admitted: Callable[[Client], None] = lambda _: None
+    def __init__(self, *, check: Callable[[Client], None], admitted: Callable[[Client], None]) -> None:
+        self.check: Final = check  # raises NotPermitted
+        self.admitted: Final = admitted
         self._clients: dict[Callable[[], None], Client] = {}
 
     def enter(self, client: Client, disconnect: Callable[[], None]) -> None:

@@ -16,7 +16,7 @@ that node may have mounts of its own. A client-only mount is never exclusive: it
 import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 import attrs
 import trio
@@ -45,7 +45,7 @@ from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import CloseSession, OpenScopedSession, OpenSession, SuspendSession
 from dwd.statemachine.schema.records import LockHolderState, SessionRecord, Suspension
 from dwd.statemachine.schema.state import State
-from dwd.storage.consensus.role import ALONE, NodeRole
+from dwd.storage.consensus.role import NodeRole
 from dwd.storage.files.cache_invalidation import ReplyInvalidator
 from dwd.storage.files.client_gate import ClientGate
 from dwd.storage.files.lease_recall import LeaseRecaller
@@ -129,22 +129,29 @@ class Mount:
 class Mounts:
     """All mount sessions of the volume on this node."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
         self,
         volume: VolumeId,
         metadata: Metadata,
         orphans: OrphanTracker,
         space: SpaceTracker,
         measures: MountMetricsAggregator,
-        role: NodeRole = ALONE,
+        role: NodeRole,
+        *,
+        gate: ClientGate,
+        may_serve: Callable[[], bool],
+        is_lag_bounded: bool,
+        before_hello: Callable[[], Awaitable[None]],
+        problems: Callable[[], Sequence[str]],
+        tracing: TracingPolicy | None,
     ) -> None:
-        self.tracing: TracingPolicy | None = None  # tracing settings for mounts
-        self.is_lag_bounded = False  # if set, any change may have to wait for another region
-        self.may_serve: Callable[[], bool] = lambda: True  # false while another daemon may have taken over
+        self.tracing: Final = tracing  # tracing settings for mounts
+        self.is_lag_bounded: Final = is_lag_bounded  # if set, any change may have to wait for another region
+        self.may_serve: Final = may_serve  # false while another daemon may have taken over
         self.has_standbys = False  # permanent once set: mounts may see only what the database has committed
-        self.before_hello: Callable[[], Awaitable[None]] | None = None
+        self.before_hello: Final = before_hello
         self.measures = measures
-        self.gate = ClientGate()
+        self.gate: Final = gate
         self._role = role
         self._recalls = 0  # recalls of the volume lease since startup
         self.recalling = LeaseRecaller(metadata, self)
@@ -158,7 +165,7 @@ class Mounts:
         self._orphans = orphans
         self._space = space
         self._mounts: dict[SessionId, Mount] = {}
-        self.problems: Callable[[], Sequence[str]] = tuple  # status problems, shown to new mounts
+        self.problems: Final = problems  # status problems, shown to new mounts
         self.notices: list[str] = []  # problems fixed at startup, also shown to new mounts
         self.loaded = trio.Event()  # Hello waits until the existing sessions are known
         self._admission = trio.Lock()  # serializes Hello requests, which decide exclusivity
@@ -295,8 +302,7 @@ class Mounts:
                 "version of both"
             )
         await self.loaded.wait()
-        if self.before_hello is not None:
-            await self.before_hello()
+        await self.before_hello()
         if hello.version < PARTITIONS and self._metadata.state.partitions.in_use:
             raise ProtocolMismatch("this volume has partitions, which the mount's release does not support; upgrade it")
         if hello.session not in self._mounts and self._role.is_alone():

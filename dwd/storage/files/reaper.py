@@ -85,7 +85,7 @@ class Reaper:
     def __len__(self) -> int:
         return len(self._released_by) + len(self._free)
 
-    async def run(self, keeps: Callable[[InodeNumber], bool] = _keep_none) -> None:
+    async def run(self, keeps: Callable[[InodeNumber], bool]) -> None:
         """Delete released orphans in batches until cancelled. Each run starts with no known releases.
 
         `keeps` returns whether a released orphan must be retained until `free` is called for it.

@@ -9,6 +9,7 @@ shrink meanwhile, its size is at least that of the last measurement taken with n
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Final
 
 import attrs
 import trio
@@ -78,13 +79,17 @@ def own_trash_bytes(state: State) -> int:
 class SpaceTracker:
     """The tracker of free space on the brick and metadata devices."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
         self,
         bricks: Bricks,
         protection: Protection,
         state: State,
         metadata_space: Callable[[], BrickSpace],
         pending_bytes: Callable[[], int],
+        *,
+        elsewhere: Callable[[], UsageElsewhere],
+        may_rely_on_peers: Callable[[], bool],
+        on_report: Callable[[], None],
     ) -> None:
         self._bricks = bricks
         self._protection = protection
@@ -104,9 +109,9 @@ class SpaceTracker:
         self._stable_total = 0
         self._before_purge = (0, 0)  # the size of the volume and `trash_gain`, before space became short
         self._outdated = bricks.changed
-        self.elsewhere: Callable[[], UsageElsewhere] = UsageElsewhere
-        self.may_rely_on_peers: Callable[[], bool] = lambda: False  # a quorum without this node has metadata space
-        self.on_report: Callable[[], None] = lambda: None  # called when the capacity is asked for
+        self.elsewhere: Final = elsewhere
+        self.may_rely_on_peers: Final = may_rely_on_peers  # a quorum without this node has metadata space
+        self.on_report: Final = on_report  # called when the capacity is asked for
         self.space()
         self._recompute()
 

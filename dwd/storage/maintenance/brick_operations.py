@@ -51,7 +51,7 @@ class BrickOperations:
     """The brick operations that keep all data readable."""
 
     register: BrickRegistry
-    mover: Rebalancer
+    rebalancer: Rebalancer
     snapshots: ReadViews
     rate: Callable[[], Rate]
     mirrored_on: Callable[[], Collection[BrickId]]  # bricks that mirror the log and the state store
@@ -104,7 +104,7 @@ class BrickOperations:
                 LogIndex(0), brick_id, b"", node, weight, BrickAdminState.ACTIVE, failure_domain.text, "", 0
             )
             await self.register.take_in(record)
-        self.mover.balance()
+        self.rebalancer.balance()
         return self._report(brick_id, ShardUsage(), dry_run=False)
 
     async def would_add(self, directory: Path, weight: float | None, domain: str) -> BrickReport:
@@ -217,7 +217,7 @@ class BrickOperations:
     async def _set_admin_state(self, brick_id: BrickId, admin_state: BrickAdminState, note: str) -> None:
         async with self.register.changing():
             await self.register.put(replace(self.register.record(brick_id), admin_state=admin_state, note=note))
-        self.mover.wake()
+        self.rebalancer.wake()
 
     async def wait_empty(self, brick_id: BrickId, show: ShowProgress) -> None:
         """Wait until a brick is empty or no longer draining. Raises Stalled if there is no progress."""
@@ -233,7 +233,9 @@ class BrickOperations:
                 least, moved_at = held.shards, began
             elif began - moved_at > _STALLED_S:
                 reason = (
-                    gap or self.mover.status().problem or "no other brick accepts them, or the brick cannot be read"
+                    gap
+                    or self.rebalancer.status().problem
+                    or "no other brick accepts them, or the brick cannot be read"
                 )
                 raise Stalled(
                     f"the last {held.shards} shards on brick {brick_id} have not moved for {_STALLED_S:.0f} s: {reason}"
@@ -247,7 +249,7 @@ class BrickOperations:
         self._check_weighing(brick_id, weight)
         async with self.register.changing():
             await self.register.put(replace(self.register.record(brick_id), weight=weight))
-        self.mover.balance()
+        self.rebalancer.balance()
         return await self._report_shards(brick_id, dry_run=False)
 
     async def would_weigh(self, brick_id: BrickId, weight: float) -> BrickReport:
@@ -290,7 +292,7 @@ class BrickOperations:
         """Start rebalancing so that every brick holds its weighted share, and return an estimate."""
         planned = await self._plan_balance(candidates(self.register.bricks, within_reserve=False), show)
         if not dry_run:
-            self.mover.balance()
+            self.rebalancer.balance()
         to_move = planned.bytes + planned.left
         return BalanceReport(
             dry_run=dry_run, bytes_to_move=to_move, least=planned.least, seconds=self.rate().seconds(2 * to_move)

@@ -103,8 +103,13 @@ class BrickRegistry:
     open_brick: Callable[[BrickId], Brick]  # opens the brick now in that directory; blocks
     buckets: Buckets | None = None
     prefixes: BucketPrefixes | None = None
-    others: OtherGroups = attrs.field(factory=OtherGroups)
+    _other_groups: Callable[[], OtherGroups] = attrs.field(kw_only=True)
     _changing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    @property
+    def others(self) -> OtherGroups:
+        """The other groups, whose data the safety checks must also cover."""
+        return self._other_groups()
 
     @property
     def bricks(self) -> Bricks:

@@ -49,7 +49,7 @@ class BrickReplacer:
     """The replace and remove operations."""
 
     register: BrickRegistry
-    mover: Rebalancer
+    rebalancer: Rebalancer
     healer: Healer
     snapshots: ReadViews
     measure_space: Callable[[Path], BrickSpace]  # the directory need not exist; blocks
@@ -82,7 +82,7 @@ class BrickReplacer:
                     await self._switch_directory(brick_id, directory)
                 record = self.register.record(brick_id)
                 await self.register.take_in(replace(record, admin_state=BrickAdminState.ACTIVE, note="replaced"))
-                self.mover.balance()
+                self.rebalancer.balance()
         return self._report(brick_id, cost, dry_run=dry_run)
 
     async def _has_begun(self, brick_id: BrickId, directory: Path) -> bool:
@@ -187,7 +187,7 @@ class BrickReplacer:
                 return report
             await self.register.put(replace(record, admin_state=BrickAdminState.REMOVED, note="removed by an operator"))
             await self.register.forget(brick_id)
-        self.mover.wake()
+        self.rebalancer.wake()
         return replace(report, standing="removed")
 
     def _is_half_removed(self, brick_id: BrickId) -> bool:

@@ -89,6 +89,8 @@ class BucketMigrator:
         claims: SegmentLocks,
         compactor: Compactor,
         throttle: BackgroundThrottle,
+        *,
+        on_moved: Callable[[], None],
     ) -> None:
         self._metadata = metadata
         self._segments = segments
@@ -99,7 +101,7 @@ class BucketMigrator:
         self._backlog: Backlog | None = None
         self._retiring = trio.Semaphore(_RETIRING_MAX)
         self._failure = ""  # the last one in this pass
-        self.on_moved: Callable[[], None] = lambda: None  # called after a pass that has moved data
+        self.on_moved: Final = on_moved  # called after a pass that has moved data
         self.bytes_moved = 0  # since startup
         self.problem = ""  # why segments remain; cleared by a pass without failures
 

@@ -7,7 +7,7 @@ This module also executes the plans for conversions, upgrades and mixed segments
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import trio
 
@@ -71,7 +71,14 @@ class Collector(Protocol):
 class Compactor:
     """The compaction task. It writes one segment at a time to limit its share of brick I/O."""
 
-    def __init__(self, metadata: Metadata, segments: Segments, is_deferred: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        is_deferred: Callable[[], bool] = lambda: False,
+        *,
+        collector: Collector | None,
+    ) -> None:
         """Initialize the compactor. `is_deferred` is called once for each round, and tells whether to skip it."""
         self._is_deferred = is_deferred
         self._metadata = metadata
@@ -80,7 +87,7 @@ class Compactor:
         self._position = SegmentId(0)
         self._inline_since = float("-inf")
         self.turn = trio.Lock()  # shared with defragmentation, so that the two do not copy the same extents
-        self.collector: Collector | None = None
+        self.collector: Final = collector
         self.segments_written = 0
         self.bytes_moved = 0
 

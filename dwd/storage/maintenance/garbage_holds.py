@@ -42,10 +42,12 @@ class RecoveryPoints(Protocol):
 class GarbageHolds:
     """The holds of a volume."""
 
-    def __init__(self, metadata: Metadata) -> None:
+    def __init__(
+        self, metadata: Metadata, *, checkpoint: Callable[[], LogIndex | None], recovery: RecoveryPoints
+    ) -> None:
         self._metadata = metadata
-        self.checkpoint: Callable[[], LogIndex | None] = lambda: None  # the hold of the checkpoints in a bucket
-        self.recovery: RecoveryPoints | None = None
+        self.checkpoint: Final = checkpoint  # the hold of the checkpoints in a bucket
+        self.recovery: Final = recovery
         self._first_seen: dict[SessionId, float] = {}
 
     def _holds(self) -> dict[SessionId, LogIndex]:

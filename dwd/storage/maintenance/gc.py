@@ -46,7 +46,7 @@ from dwd.statemachine.geo.pinned_segments import PinnedSegments
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import ForgetSegments
 from dwd.storage.bricks.inventory import shards_on
-from dwd.storage.consensus.role import ALONE, NodeRole
+from dwd.storage.consensus.role import NodeRole
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
 from dwd.storage.maintenance.segment_locks import SegmentLocks
@@ -126,7 +126,14 @@ class GarbageCollector:
     """Two tasks: one collects the segments in the garbage table, the other sweeps bricks by listing them."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, space: SpaceTracker, claims: SegmentLocks, role: NodeRole = ALONE
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        space: SpaceTracker,
+        claims: SegmentLocks,
+        role: NodeRole,
+        *,
+        holds: GarbageHolds,
     ) -> None:
         self._role = role
         self._metadata = metadata
@@ -134,7 +141,7 @@ class GarbageCollector:
         self._space = space
         self._claims = claims
         self._awaited = PinnedSegments(metadata.state)
-        self.holds = GarbageHolds(metadata)
+        self.holds: Final = holds
         self._swept: dict[BrickId, _LastSweep] = {}
         self._rechecks: dict[BrickId, _PendingRecheck] = {}
         self._leftovers: set[ShardFile] = set()  # shards of segments that this node dropped as the leader
@@ -178,8 +185,7 @@ class GarbageCollector:
         async with self._collecting:
             kept = await self._collect_table() if self._metadata.state.has_garbage else _RetainedSegments()
         self._last_pass = kept
-        if self.holds.recovery is not None:
-            self.holds.recovery.retained(kept.recovery_bytes, LogIndex(kept.recovery_index))
+        self.holds.recovery.retained(kept.recovery_bytes, LogIndex(kept.recovery_index))
         return kept.segments
 
     async def _collect_table(self) -> _RetainedSegments:
@@ -235,8 +241,6 @@ class GarbageCollector:
     async def _not_for_recovery(self, segments: list[Segment], kept: _RetainedSegments) -> list[Segment]:
         """Return the segments to remove: those that no recovery could need, and those whose space is needed."""
         recovery = self.holds.recovery
-        if recovery is None:
-            return segments
         oldest, unwanted = recovery.oldest(), list[Segment]()
         for segment in segments:
             size = kept.recovery_bytes + segment.stored_length

@@ -5,7 +5,7 @@ healer, not repaired here. Progress survives a restart. A pass ends by verifying
 the bricks. Checking the metadata's consistency is left to fsck.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import attrs
@@ -79,25 +79,27 @@ class _Pass:
 class Scrubber:
     """The task that verifies the segments in id order."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
         self,
         metadata: Metadata,
         segments: Segments,
-        refitter: MixedSegmentConverter,
+        mixed_converter: MixedSegmentConverter,
         throttle: BackgroundThrottle,
         clock: WallClock,
         *,
         period_s: float = 14 * DAY_S,
+        bucket_period_s: float = 14 * DAY_S,
+        after_pass: Sequence[Callable[[], Awaitable[int]]],
     ) -> None:
         self._metadata = metadata
         self._segments = segments
-        self._refitter = refitter
+        self._mixed_converter = mixed_converter
         self._throttle = throttle
         self._clock = clock
         self._disk_period_s = period_s
-        self.bucket_period_s = period_s  # applies while the volume has a bucket
+        self.bucket_period_s: Final = bucket_period_s  # applies while the volume has a bucket
         # scrubs of non-shard data; each returns its damage count
-        self.after_pass: list[Callable[[], Awaitable[int]]] = []
+        self.after_pass: Final = after_pass
         self._pass = _load(metadata.state.scrub())
         self._bytes_left = 0
         self._counted: _Pass | None = None
@@ -203,7 +205,7 @@ class Scrubber:
         if now is not None and now.bricks == segment.bricks:
             current.damaged += len(problems) - unread
             current.unread += unread
-            await self._refitter.refit(now)
+            await self._mixed_converter.refit(now)
         current.segments += 1
         current.bytes += _bytes_on_bricks(segment) - unread * segment.protection.shard_length(segment.stored_length)
         self._bytes_left = max(0, self._bytes_left - _bytes_on_bricks(segment))

@@ -42,14 +42,19 @@ class BackgroundThrottle:
     """The shared background budget. `foreground` returns the cumulative bytes of file reads and writes."""
 
     def __init__(
-        self, budget: Budget, foreground: Callable[[], int], keep: Callable[[Budget], None] = lambda _: None
+        self,
+        budget: Budget,
+        foreground: Callable[[], int],
+        keep: Callable[[Budget], None] = lambda _: None,
+        *,
+        sharers: Callable[[], int],
     ) -> None:
         """Initialize the budget. `keep` persists a changed budget, and blocks."""
         self.budget = budget
         self._keep = keep
         self._changing = trio.Lock()
         self.least_bytes_per_s = 0.0  # minimum rate required by a deadline
-        self.sharers: Callable[[], int] = lambda: 1  # the processes among which the limits are divided
+        self.sharers: Final = sharers  # the processes among which the limits are divided
         self._foreground = foreground
         self._excluded_bytes = 0
         self._checked_at = float("-inf")

@@ -9,7 +9,7 @@ import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 import trio
 from msgspec.structs import replace
@@ -105,7 +105,16 @@ class _NoMounts:
 class Metadata:
     """The interface to the namespace for the node's other services."""
 
-    def __init__(self, consensus: Consensus, state: State, clock: WallClock) -> None:
+    def __init__(
+        self,
+        consensus: Consensus,
+        state: State,
+        clock: WallClock,
+        *,
+        confirm_owner: Callable[[], Awaitable[None]],
+        may_stall: Callable[[], bool],
+        is_awaited_remotely: Callable[[Iterable[Operation]], bool],
+    ) -> None:
         self._consensus = consensus
         self._clock = clock
         self._time = 0
@@ -119,9 +128,9 @@ class Metadata:
         self.state = state
         self.early = EarlyAcks()
         self.syncs = consensus.syncs
-        self.is_awaited_remotely: Callable[[Iterable[Operation]], bool] = lambda _: False
-        self.may_stall: Callable[[], bool] = bool  # the log is about to run out of space
-        self.confirm_owner: Callable[[], Awaitable[None]] | None = None  # if a standby may take over
+        self.is_awaited_remotely: Final = is_awaited_remotely
+        self.may_stall: Final = may_stall  # the log is about to run out of space
+        self.confirm_owner: Final = confirm_owner  # returns once no standby can have taken over
         self.recaller: Recaller = _NoMounts()
         self.haste = SyncPressure()
         self.epoch = Epoch(0)
@@ -361,8 +370,7 @@ class Metadata:
     async def refresh(self) -> None:
         """Wait until the state includes everything acknowledged so far. Raises Unreachable or Overloaded."""
         await self._consensus.reads.barrier()
-        if self.confirm_owner is not None:
-            await self.confirm_owner()
+        await self.confirm_owner()
 
     def recalled(self, session: SessionId, request: RequestNumber) -> Outcome | None:
         """Return the stored outcome of a session's request if this is a retry, otherwise None."""

@@ -63,7 +63,7 @@ class BucketCheckpoints:
         store: Path,
         identity: VolumeIdentity,
         is_cancelled: Callable[[], bool] | None,
-        before_seal: Callable[[], None] = lambda: None,
+        before_seal: Callable[[], None],
     ) -> list[CheckpointSeal]:
         """Store the flushed state, delete all but the two newest checkpoints, and return those.
 

@@ -87,7 +87,7 @@ def is_one_object(segment: Segment) -> bool:
 class BucketReader:
     """The reader of a volume's single-object segments."""
 
-    def __init__(self, bricks: Bricks, try_shard: TryShard) -> None:
+    def __init__(self, bricks: Bricks, try_shard: TryShard, *, cache: SegmentCache | None) -> None:
         self._bricks = bricks
         self._try_shard = try_shard
         self._segments: OrderedDict[SegmentId, _Access] = OrderedDict()  # least recently used first
@@ -95,7 +95,7 @@ class BucketReader:
         self._cache_writes = 0
         self._threads = trio.CapacityLimiter(_CACHE_THREADS)
         self._nursery: trio.Nursery | None = None
-        self.cache: SegmentCache | None = None
+        self.cache: Final = cache
         self.memory_hits = 0
         self.disk_hits = 0
         self.misses = 0

@@ -26,7 +26,7 @@ from dwd.ports import Brick, RemoteReads
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.calls import UNREADABLE, BrickCalls, ShardRead
 from dwd.storage.bricks.reprobe import seek
-from dwd.storage.segments.bucket_reads import BucketReader, is_one_object
+from dwd.storage.segments.bucket_reads import BucketReader, SegmentCache, is_one_object
 from dwd.storage.segments.counters import SegmentStatistics
 from dwd.storage.segments.hedging import HedgePolicy
 from dwd.storage.segments.outage import is_recent_outage
@@ -52,7 +52,15 @@ class _Source:
 class SegmentReader:
     """The segment reader of a volume."""
 
-    def __init__(self, bricks: Bricks, calls: BrickCalls, counters: SegmentStatistics, on_damage: OnDamage) -> None:
+    def __init__(
+        self,
+        bricks: Bricks,
+        calls: BrickCalls,
+        counters: SegmentStatistics,
+        on_damage: OnDamage,
+        *,
+        cache: SegmentCache | None,
+    ) -> None:
         self._bricks = bricks
         self._online = bricks.online()
         self._calls = calls
@@ -62,7 +70,7 @@ class SegmentReader:
         self._poller = DiskPoller()
         self._computed = ReconstructedShardCache()
         self._computing: dict[SegmentId, trio.Event] = {}
-        self.bucket = BucketReader(bricks, self.try_shard)
+        self.bucket = BucketReader(bricks, self.try_shard, cache=cache)
 
     def read_nowait(self, segment: Segment, at: int, length: int, *, poll: bool = False) -> Buffer | None:
         """Return bytes [at, at+length) if they are in memory and intact; otherwise None, and `read` is needed.

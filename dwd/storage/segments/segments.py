@@ -22,6 +22,7 @@ from dwd.model.segment import Segment, Transform
 from dwd.ports import Brick
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.calls import UNREADABLE, BrickCalls
+from dwd.storage.segments.bucket_reads import SegmentCache
 from dwd.storage.segments.counters import SegmentStatistics
 from dwd.storage.segments.frame_reader import FrameReader
 from dwd.storage.segments.partial_reconstruction import Problems
@@ -39,21 +40,31 @@ _EXHAUSTED_S: Final = 1.0
 class Segments:
     """All segments of a volume, accessed through this node's brick set."""
 
-    def __init__(
-        self, volume: VolumeId, bricks: Bricks, protection: Protection, codec: FrameCodec | None = None
+    def __init__(  # noqa: PLR0913 - keyword-only hooks
+        self,
+        volume: VolumeId,
+        bricks: Bricks,
+        protection: Protection,
+        codec: FrameCodec | None = None,
+        *,
+        owns: Callable[[SegmentId], bool],
+        on_damage: Callable[[SegmentId, ShardIndex], None],
+        on_written: Callable[[SegmentId, Buffer], None],
+        cache: SegmentCache | None = None,
     ) -> None:
+        """Initialize the store. `owns` must be safe to call from any thread; `cache` keeps data of the bucket."""
         self.codec = codec or FrameCodec()
         self.brick_set = bricks
         self.protection = protection  # default for writes
         self.counters = SegmentStatistics()
         self.in_flight: set[SegmentId] = set()  # being written, or written but not yet committed
-        self.on_damage: Callable[[SegmentId, ShardIndex], None] = _ignore_damage  # set by the healer; must not block
-        self.on_written: Callable[[SegmentId, Buffer], None] = lambda *_: None  # must not retain the buffer
+        self.on_damage: Final = on_damage  # must not block
+        self.on_written: Final = on_written  # must not retain the buffer
         self._writing = trio.CapacityLimiter(SEGMENT_WRITES_MAX)  # each write holds its parity in memory
-        self._calls = BrickCalls(bricks)
+        self._calls = BrickCalls(bricks, owns=owns)
         self.quarantine = ShardQuarantine(bricks, self._calls)
         self._writer = SegmentWriter(volume, bricks, self._calls, self.counters)
-        self._reader = SegmentReader(bricks, self._calls, self.counters, self._damaged)
+        self._reader = SegmentReader(bricks, self._calls, self.counters, self._damaged, cache=cache)
         self._rebuilder = Rebuilder(volume, bricks, self._calls, self._reader, self.counters)
         data = FrameReader(self._reader, self.codec, self._calls) if self.codec.is_active else self._reader
         self.read_nowait = data.read_nowait
@@ -148,10 +159,6 @@ class Segments:
         """Return whether this group may remove a segment's shards. Another group may have its record."""
         return self._calls.owns(segment)
 
-    def restrict_to(self, owns: Callable[[SegmentId], bool]) -> None:
-        """Set the test of `owns`, which must be safe to call from any thread."""
-        self._calls.owns = owns
-
     def leave_behind(self, segment: Segment) -> None:
         """Leave an uncommitted segment's shards to the sweep, when no task can wait for their removal."""
         self._calls.left_behind.update(segment.bricks)
@@ -214,10 +221,6 @@ class Segments:
             if brick is None or await self._reader.try_shard(segment, part, brick, problems) is None:
                 missing.append((part.index, str(problems[-1])))
         return missing
-
-
-def _ignore_damage(segment: SegmentId, index: ShardIndex) -> None:
-    """Ignore damage until a healer is attached."""
 
 
 def new_buffer(length: int) -> bytearray:

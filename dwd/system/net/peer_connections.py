@@ -17,7 +17,6 @@ import trio
 import xxhash
 
 from dwd.codec.frame import FrameReader, encode_header
-from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, DwError, NotTrusted, Overloaded, ProtocolMismatch, Refusal, Unreachable
 from dwd.model.limits import PEER_BODY_BYTES_MAX, SNAPSHOT_PIECE_BYTES_MAX
 from dwd.model.trace import TRACE
@@ -73,10 +72,10 @@ class OutboundConnection:
     purpose: Purpose
     refused_s = _REFUSED_S  # retry delay after a refusal
 
-    def __init__(self, peer: PeerEndpoint, credentials: Credentials) -> None:
+    def __init__(self, peer: PeerEndpoint, credentials: Credentials, *, version: Callable[[], int]) -> None:
         self.peer = peer
         self._credentials = credentials
-        self.version: Callable[[], int] = lambda: BASELINE  # the cluster version that the peer must support
+        self.version: Final = version  # the cluster version that the peer must support
         self.unreachable_peers: Callable[[], int] = lambda: 0
         self._woken = Wakeup()
         self._scope = trio.CancelScope()
@@ -250,8 +249,15 @@ class RaftConnection(OutboundConnection):
 
     purpose = Purpose.RAFT
 
-    def __init__(self, peer: PeerEndpoint, credentials: Credentials, on_unreachable: Callable[[], None]) -> None:
-        super().__init__(peer, credentials)
+    def __init__(
+        self,
+        peer: PeerEndpoint,
+        credentials: Credentials,
+        on_unreachable: Callable[[], None],
+        *,
+        version: Callable[[], int],
+    ) -> None:
+        super().__init__(peer, credentials, version=version)
         self._on_unreachable = on_unreachable
 
     def put(self, message: Message) -> bool:
@@ -288,8 +294,8 @@ class RpcConnection(OutboundConnection):
     payload_max = SNAPSHOT_PIECE_BYTES_MAX
     sends_traces = True
 
-    def __init__(self, peer: PeerEndpoint, credentials: Credentials) -> None:
-        super().__init__(peer, credentials)
+    def __init__(self, peer: PeerEndpoint, credentials: Credentials, *, version: Callable[[], int]) -> None:
+        super().__init__(peer, credentials, version=version)
         self._unsent: list[tuple[int, int, bytes]] = []  # held until the connection is established or fails
         self._unsent_bytes = 0
         self._waiting: dict[int, _PendingCall] = {}

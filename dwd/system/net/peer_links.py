@@ -11,7 +11,6 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import DwError, Refusal, Unreachable
 from dwd.model.ids import NodeId
 from dwd.model.partition_ids import ROOT_GROUP
@@ -53,8 +52,10 @@ class PeerLinks:
         self,
         credentials: Credentials,
         on_unreachable: Callable[[NodeId], None],
-        version: Callable[[], int] = lambda: BASELINE,
+        version: Callable[[], int],
         group: int = ROOT_GROUP,
+        *,
+        is_voter: Callable[[NodeId], bool],
     ) -> None:
         """Create the links, initially to no peer.
 
@@ -65,7 +66,7 @@ class PeerLinks:
         self._on_unreachable = on_unreachable
         self._version = version
         self._group = group
-        self.is_voter: Callable[[NodeId], bool] = lambda _: False
+        self.is_voter: Final = is_voter
         self._links: dict[NodeId, _Link] = {}
         self._addresses: dict[NodeId, str] = {}
         self._kept: Collection[NodeId] | None = None
@@ -91,9 +92,8 @@ class PeerLinks:
     def _open(self, node: NodeId) -> _Link | None:
         if node not in self._links and node in self._addresses:
             peer = PeerEndpoint(node, self._addresses[node], self._group)
-            raft = RaftConnection(peer, self._credentials, partial(self._on_unreachable, node))
-            self._links[node] = link = _Link(raft, RpcConnection(peer, self._credentials))
-            link.raft.version = link.calls.version = self._version
+            raft = RaftConnection(peer, self._credentials, partial(self._on_unreachable, node), version=self._version)
+            self._links[node] = link = _Link(raft, RpcConnection(peer, self._credentials, version=self._version))
             link.raft.unreachable_peers = link.calls.unreachable_peers = partial(self._count_unreachable, node)
             self._start(link)
         return self._links.get(node)

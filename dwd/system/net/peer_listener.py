@@ -26,13 +26,15 @@ _WAITING_MAX: Final = 256  # then the oldest is closed
 class TlsListener:
     """The `PeerListener` implementation, created by open_peer_listener."""
 
-    def __init__(self, listening: trio.socket.SocketType, credentials: Credentials) -> None:
+    def __init__(
+        self, listening: trio.socket.SocketType, credentials: Credentials, *, divert: Callable[[int, int], None] | None
+    ) -> None:
         self._listening = listening
         self._backlog = socket.fromfd(listening.fileno(), listening.family, listening.type)  # accepts without yielding
         self._backlog.settimeout(0)
         self._waiting: deque[tuple[socket.socket, str]] = deque()
         self._credentials = credentials
-        self.divert: Callable[[int, int], None] | None = None  # as in TlsStream
+        self.divert: Final = divert  # as in TlsStream
         self.port: Final[int] = listening.getsockname()[1]
 
     async def accept(self) -> TlsStream:
@@ -79,7 +81,9 @@ def _is_abandoned(connection: socket.socket) -> bool:
 
 
 @asynccontextmanager
-async def open_peer_listener(host: str, port: int, credentials: Credentials) -> AsyncIterator[TlsListener]:
+async def open_peer_listener(
+    host: str, port: int, credentials: Credentials, divert: Callable[[int, int], None] | None = None
+) -> AsyncIterator[TlsListener]:
     """Listen on the first address that `host` resolves to. Port 0 selects any free port.
 
     Raises:
@@ -87,5 +91,5 @@ async def open_peer_listener(host: str, port: int, credentials: Credentials) -> 
         BadConfig: the address does not belong to this machine.
     """
     async with listening_at(host, port) as listening:
-        with closing(TlsListener(listening, credentials)) as listener:
+        with closing(TlsListener(listening, credentials, divert=divert)) as listener:
             yield listener

@@ -25,6 +25,7 @@ from dwd.codec.known_addresses import KnownAddresses, decode_addresses, encode_a
 from dwd.codec.node_settings import NodeSettings, decode_settings, encode_settings
 from dwd.model.errors import CorruptIdentity
 from dwd.model.ids import NodeId, VolumeId
+from dwd.model.log_history import HistoryCheck
 from dwd.ports import WallClock
 from dwd.system.host.durable_files import make_directories, read_small, replace_file, sync_directory
 from dwd.system.pki import certificates
@@ -133,9 +134,9 @@ class ClusterDirectory:
                     files[name] = content
         return files
 
-    def credentials(self) -> Credentials:
+    def credentials(self, *, run: bytes, histories: HistoryCheck | None) -> Credentials:
         """Load this node's TLS credentials. Raises CorruptIdentity, NotTrusted."""
-        return Credentials(self.path / CA, self.path / NODE, self.path / NODE_KEY)
+        return Credentials(self.path / CA, self.path / NODE, self.path / NODE_KEY, run=run, histories=histories)
 
     def settings(self) -> NodeSettings:
         """Read this node's settings. Raises CorruptIdentity, FormatTooNew."""

@@ -47,11 +47,13 @@ class Credentials:
 
     server_name: str | None = None  # the TLS server name to request when connecting
 
-    def __init__(self, authority: Path, certificate: Path, key: Path) -> None:
+    def __init__(
+        self, authority: Path, certificate: Path, key: Path, *, run: bytes, histories: HistoryCheck | None
+    ) -> None:
         """Load the files. Raises CorruptIdentity or NotTrusted if they are invalid."""
         self.files: Final = (authority, certificate, key)
-        self.run = b""  # set by the process that serves the node, to distinguish it from a copy
-        self.histories: HistoryCheck | None = None  # likewise
+        self.run: Final = run  # distinguishes the process that serves the node from a copy; empty in others
+        self.histories: Final = histories  # None in a process that exchanges no log with its peers
         self._regions: Mapping[VolumeId, tuple[bytes, ...]] = {}  # the CA certificates of each remote region
         self._load()
 
@@ -176,8 +178,7 @@ class RegionCredentials(Credentials):
     def __init__(self, own: Credentials, volume: VolumeId, authority: bytes) -> None:
         """Trust the remote region's `volume` and CA `authority` (PEM). Raises CorruptIdentity, NotTrusted."""
         self._remote: Final = (volume, authority)
-        super().__init__(*own.files)
-        self.histories = own.histories
+        super().__init__(*own.files, run=b"", histories=own.histories)
 
     def _load(self) -> None:
         super()._load()

@@ -21,7 +21,7 @@ class TransientCa:
         self._authority, self._key = certificates.make_authority(volume, clock.now_ns()), certificates.make_key()
         self._certificate = _in_memory(self._issue())
         self.credentials = Credentials(
-            _in_memory(self._authority.certificate), self._certificate, _in_memory(self._key)
+            _in_memory(self._authority.certificate), self._certificate, _in_memory(self._key), run=b"", histories=None
         )
 
     def renew(self) -> None:

@@ -53,7 +53,14 @@ def daemon(directory: Path, served: tuple[BoundAdminCommand, ...] = SERVED) -> I
 
     async def run() -> None:
         gateway = AdminGateway(
-            served, owner_uid=0, peer_of=peer_of, audit=lambda _: None, wall_clock_ns=lambda: 0, stall_timeout=TIMEOUT
+            served,
+            owner_uid=0,
+            peer_of=peer_of,
+            audit=lambda _: None,
+            wall_clock_ns=lambda: 0,
+            stall_timeout=TIMEOUT,
+            observers=(),
+            guards=(),
         )
         async with open_listener(directory, "dwd.sock") as listener:
             with trio.CancelScope() as scope:

@@ -115,7 +115,7 @@ class Harness:
         self.refuses: dict[NodeId, Exception] = {}
         self.taken: list[tuple[NodeId, TakeAuthority]] = []
         group = FakeGroup(Configuration((ONE, TWO, THREE)))
-        self.service = CaRotator(group, cast("Metadata", self.metadata), self.listening, self.request)
+        self.service = CaRotator(group, cast("Metadata", self.metadata), self.listening, self.request, unaware=tuple)
 
     async def request(self, to: NodeId, request: PeerRequest, _: float) -> tuple[PeerReply, bytes]:
         """Reply as the peer `to` would."""

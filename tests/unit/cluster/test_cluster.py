@@ -1,6 +1,7 @@
 """Join tokens and joining: which nodes are admitted, and the errors that the others get."""
 
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from dwd.cluster.cluster import TOKEN_S_MAX, Cluster
 from dwd.codec.join_token import SECRET_BYTES, decode_token, token_hash
 from dwd.model.ca import RotationStage
 from dwd.model.cluster import NodeAdminState
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import (
     BadConfig,
     BadRequest,
@@ -22,6 +24,7 @@ from dwd.model.errors import (
 )
 from dwd.model.ids import LogIndex
 from dwd.model.limits import NODES_MAX, TOKENS_MAX
+from dwd.model.tiers import NOTHING_CHOSEN
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.commands import (
     AdvanceRotation,
@@ -45,7 +48,16 @@ class Harness:
         self.volume = Volume()
         self.listening = FakeListening(address)
         self.metadata = RefusingMetadata(self.volume)
-        self.cluster = Cluster(IDENTITY, cast("Metadata", self.metadata), Clock(self.volume), self.listening)
+        self.cluster = Cluster(
+            IDENTITY,
+            cast("Metadata", self.metadata),
+            Clock(self.volume),
+            self.listening,
+            choices=NOTHING_CHOSEN,
+            prepared=lambda: BASELINE,
+            buckets=Mock(present=None),
+            wrapped_key=lambda: None,
+        )
 
     async def secret(self, expires: float = 60.0) -> bytes:
         """Create a token and return its secret."""

@@ -36,7 +36,7 @@ class Harness:
     def started(self) -> Membership:
         """Return a fresh service, as on a new leader."""
         metadata = cast("Metadata", DirectMetadata(self.volume))
-        return Membership(self.group, self.group, metadata, self.before_growing)
+        return Membership(self.group, self.group, metadata, self.before_growing, placement=lambda: None)
 
     async def before_growing(self) -> None:
         """Record the current members."""
@@ -71,7 +71,9 @@ async def test_leadership_moves_to_the_preferred_area(autojump_clock: trio.testi
     harness.volume.do(replace(node(3), region="eu", zone="a"))
     metadata, group = cast("Metadata", DirectMetadata(harness.volume)), harness.group
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Membership(group, group, metadata, harness.before_growing, parse_area("eu/a")).run)
+        nursery.start_soon(
+            Membership(group, group, metadata, harness.before_growing, parse_area("eu/a"), placement=lambda: None).run
+        )
         for offline in ({THREE}, set(), {THREE}, set()):
             group.offline = offline
             await trio.sleep(7)
@@ -95,7 +97,7 @@ async def test_leadership_stays_without_a_better_placed_node(area: str, autojump
         harness.volume.do(replace(node(number), region="eu", zone="a"))
     metadata, group = cast("Metadata", DirectMetadata(harness.volume)), harness.group
     with trio.move_on_after(60):
-        await Membership(group, group, metadata, harness.before_growing, parse_area(area)).run()
+        await Membership(group, group, metadata, harness.before_growing, parse_area(area), placement=lambda: None).run()
     assert group.leader == ONE
 
 

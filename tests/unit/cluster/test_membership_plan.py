@@ -26,7 +26,9 @@ def member_view(lags: dict[int, int] | None = None, offline: tuple[int, ...] = (
     def is_online(id_: NodeId) -> bool:
         return id_ not in offline
 
-    return MemberView(NodeId(leader), lambda id_: (lags or {}).get(id_, 0), is_online, is_online)
+    return MemberView(
+        NodeId(leader), lambda id_: (lags or {}).get(id_, 0), is_online, is_online, has_caught_up=lambda _: True
+    )
 
 
 def change(kind: ChangeKind, *nodes: int) -> tuple[MemberChange, ...]:

@@ -21,6 +21,7 @@ from dwd.raft.configuration import Configuration
 from dwd.statemachine.schema.commands import PutBrick
 from dwd.storage.bricks.io.directory import create_brick
 from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.maintenance.other_groups import OtherGroups
 from dwd.storage.metadata.read_views import ReadViews
 from tests.unit.fixtures.admin_node import FlushedConsensus
 from tests.unit.fixtures.cluster_group import FOUR, ONE, THREE, TWO, FakeGroup, node
@@ -41,7 +42,9 @@ class Harness:
             storage._attach(brick)
         self.group = FakeGroup(Configuration(tuple(map(NodeId, range(1, nodes + 1)))))
         self.grown = 0
-        self.membership = Membership(self.group, self.group, storage.metadata, trio.lowlevel.checkpoint)
+        self.membership = Membership(
+            self.group, self.group, storage.metadata, trio.lowlevel.checkpoint, placement=lambda: None
+        )
         snapshots = ReadViews(cast("Consensus", FlushedConsensus()), storage.snapshot)
         self.nodes = NodeOperations(
             *(
@@ -52,9 +55,10 @@ class Harness:
                 snapshots,
                 lambda: lambda _: (),
                 self.membership,
-                storage.mover.wake,
+                storage.rebalancer.wake,
                 AsyncMock(),
-            )
+            ),
+            OtherGroups,
         )
 
     def admin_state(self, number: int) -> NodeAdminState:

@@ -22,7 +22,9 @@ async def test_an_offline_node_keeps_its_sessions_but_holds_no_orphans(autojump_
     for number in (ONE, TWO, THREE):
         volume.do(node(number))
         volume.do(OpenSession(SessionId(bytes([number]) * 16), "mount", number))
-    sessions = OfflineSessions(ONE, cast("Metadata", DirectMetadata(volume)), group.silence_s)
+    sessions = OfflineSessions(
+        ONE, cast("Metadata", DirectMetadata(volume)), group.silence_s, is_replica=lambda _: True
+    )
 
     def with_sessions() -> set[int]:
         return {record.node for _, record in volume.state.sessions() if record.label == "mount"}

@@ -63,7 +63,13 @@ class World:
         def is_up(id_: NodeId) -> bool:
             return id_ not in self.down
 
-        view = MemberView(self.leader, lambda id_: (PROMOTE_LAG_MAX + 1) * (id_ in self.behind), is_up, is_up)
+        view = MemberView(
+            self.leader,
+            lambda id_: (PROMOTE_LAG_MAX + 1) * (id_ in self.behind),
+            is_up,
+            is_up,
+            has_caught_up=lambda _: True,
+        )
         self._history.observe(self._now, {n.id: is_available(n.id, self.members, view) for n in self.nodes.values()})
         view = attrs.evolve(view, lost=self._history.lost, steady=self._history.steady)
         placement = None if self.placement is None else frozenset(map(NodeId, self.placement))

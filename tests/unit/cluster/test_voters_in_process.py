@@ -28,7 +28,7 @@ async def test_six_voters_shrink_and_a_drained_one_is_replaced(ensemble: Ensembl
     for number in range(1, 7):
         volume.do(node(number))
     metadata = cast("Metadata", DirectMetadata(volume))
-    service = Membership(cast("RaftGroup", leader), FakeGroup(Configuration()), metadata, _noop)
+    service = Membership(cast("RaftGroup", leader), FakeGroup(Configuration()), metadata, _noop, placement=lambda: None)
 
     async def settles_with(learner: int) -> None:
         await ensemble.write(10)

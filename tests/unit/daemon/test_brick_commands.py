@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 import trio
@@ -50,7 +49,7 @@ async def test_heal_status_counts_degraded_waiting_and_draining(admin: AdminNode
     await admin.storage.destroy(1)
     admin.storage.stand(2, BrickAdminState.DRAINING)
     await admin.storage.healer.heal()
-    await admin.storage.mover.drain()
+    await admin.storage.rebalancer.drain()
     report = await admin.request(HealReport, "heal status", HealStatusRequest())
     assert (report.healing.state, report.healing.degraded, report.healing.waiting) == ("waiting", 3, 3)
     assert report.by_margin == {"1": 3}
@@ -69,7 +68,5 @@ async def test_heal_set_changes_only_the_given_limits(admin: AdminNode) -> None:
 
 async def test_the_version_and_stop_commands_reach_the_node(admin: AdminNode) -> None:
     assert (await admin.request(VersionReport, "version", VersionRequest())).version
-    stop = Mock()
-    admin.admin.on_stop.append(stop)
     assert (await admin.request(StopReport, "stop", StopRequest())).was_running
-    stop.assert_called_once()
+    assert admin.admin.stop_requested.is_set()

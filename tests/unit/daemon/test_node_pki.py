@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -67,7 +68,7 @@ class Node:
         self.applied = 0
         if caught_up:
             self.catch_up()
-        self.credentials = self.cluster_dir.credentials()
+        self.credentials = self.cluster_dir.credentials(run=b"", histories=None)
         self.issuer = self.cluster_dir.issuer(VOLUME, Clock())
         links = SimpleNamespace(are_current=True, renew=self._renew_links)
         gateway = SimpleNamespace(hang_up_distrusted=self._disconnect)
@@ -82,6 +83,7 @@ class Node:
             tuple,
             lambda: ONE,
             self._renew,
+            AsyncMock(return_value=True),
             cast("Any", gateway),
         )
         self.following = CaSync(cast("Metadata", self), self.own)
@@ -172,7 +174,7 @@ class Group:
             for number, member in self.nodes.items()
         }
         for member in self.nodes.values():
-            started = member.cluster_dir.credentials()
+            started = member.cluster_dir.credentials(run=b"", histories=None)
             for number, der in presented.items():
                 assert member.credentials.trusts(der, member.credentials.volume), (
                     f"node {member.number} does not trust the certificate of node {number}"
@@ -216,7 +218,7 @@ def handshake(acceptor: Node, dialer: Node) -> None:
 
 async def test_nodes_one_stage_apart_trust_each_other(group: Group, tmp_path: Path) -> None:
     """After the rotation, certificates from the old CA are rejected."""
-    before = group.nodes[THREE].cluster_dir.credentials()
+    before = group.nodes[THREE].cluster_dir.credentials(run=b"", histories=None)
     for stage in RotationStage:
         if stage is RotationStage.TRUST:
             await group.begin()

@@ -52,7 +52,12 @@ class Harness:
         consensus = SimpleNamespace(unreachable=None, on_applied=[], on_replaced=[], leader=ONE)
         metadata = SimpleNamespace(route=lambda _: None, log=None, recalled=None, early=None)
         services = SimpleNamespace(
-            forks=None, has_started=lambda: True, consensus=consensus, metadata=metadata, state=self.volume.state
+            forks=None,
+            are_groups_current=None,
+            has_started=lambda: True,
+            consensus=consensus,
+            metadata=metadata,
+            state=self.volume.state,
         )
         clock, others = SystemClock(), cast("RemoteNodeCalls", self.others)
         self.stack = PeerStack(cluster_dir, VOLUME, clock, cast("LocalServices", services), others, RemoteRegionCalls())

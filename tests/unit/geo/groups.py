@@ -17,6 +17,7 @@ from dwd.statemachine.schema.state import State
 from dwd.storage.metadata.metadata import Metadata
 from tests.unit.fixtures.cluster_group import IDENTITY, FakeListening
 from tests.unit.fixtures.fakes import DirectMetadata
+from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.statemachine.volume import Volume
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ async def nothing() -> None:
 def regions_of(volume: Volume) -> Regions:
     """Return the `Regions` service of a volume."""
     metadata = cast("Metadata", AloneMetadata(volume))
-    gate = ProfileGate(metadata, cast("object", None), int)  # type: ignore[arg-type]
+    gate = ProfileGate(metadata, cast("object", None), int, enable=proceed)  # type: ignore[arg-type]
     clock = Mock(now_ns=lambda: volume.state.logged)
     return Regions(IDENTITY, metadata, clock, FakeListening(), nothing, Mock(), gate, AsyncMock(return_value=False))
 

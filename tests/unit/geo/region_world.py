@@ -24,6 +24,7 @@ from dwd.geo.replication.write_quorum import WriteQuorum
 from dwd.geo.supervisor import ReplicationSupervisor
 from dwd.model.errors import NotAMember, Unreachable
 from dwd.model.ids import ROOT, LogIndex
+from dwd.model.log_history import LogHistory
 from dwd.model.protection import Protection
 from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
@@ -128,12 +129,16 @@ class Region:
         metadata.region, self.metadata = self, cast("Metadata", metadata)
         self.calls = cast("RegionCalls", Calls(self.site.region, self.world))
         self.segments = cast("Segments", MemorySegments(self.site, Protection(1, 0)))
-        self.levels = WriteQuorum(self.site.state, TrioClock())
+        self.levels = WriteQuorum(self.site.state, TrioClock(), is_alone=lambda: True)
         self.fail_over = Failover(self.metadata, self.calls, TrioClock(), self.levels)
         reader = FileReader(self.site.state, self.segments)
         parts = (self.metadata, self.segments, reader)
         self.feed_source = FeedServer(
-            *parts, lambda _: self.rate, lambda: LogIndex(len(self.site.log)), self.levels.deferred_acks
+            *parts,
+            lambda _: self.rate,
+            lambda: LogIndex(len(self.site.log)),
+            self.levels.deferred_acks,
+            history=LogHistory,
         )
         self.strong = StrongReads(self.metadata, self.calls, self.levels)
 

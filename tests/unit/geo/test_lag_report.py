@@ -44,7 +44,16 @@ async def test_a_clock_that_is_far_ahead_raises_a_steady_alarm(
     site.do(replace(shown(region_rows.realms(site.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
     async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
         replication_supervisor = world.regions[two.region].replication_supervisor()
-        lag = RegionLag(regions_of(two), replication_supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+        lag = RegionLag(
+            regions_of(two),
+            replication_supervisor,
+            TrioClock(),
+            lambda: True,
+            tuple,
+            {},
+            LagTarget(),
+            is_out_of_sync=lambda _: False,
+        )
         nursery.start_soon(replication_supervisor.run)
         site.make(b"early")
         with monkeypatch.context() as patch:
@@ -70,7 +79,16 @@ async def test_a_region_is_warned_that_its_timestamps_are_in_the_future(autojump
     async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
         replication_supervisor = {site: world.regions[site.region].replication_supervisor() for site in (site, two)}
         local, remote = (
-            RegionLag(regions_of(site), supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+            RegionLag(
+                regions_of(site),
+                supervisor,
+                TrioClock(),
+                lambda: True,
+                tuple,
+                {},
+                LagTarget(),
+                is_out_of_sync=lambda _: False,
+            )
             for site, supervisor in replication_supervisor.items()
         )
         for supervisor in replication_supervisor.values():
@@ -100,7 +118,16 @@ async def test_the_report_shows_the_share_of_changes_that_arrived_in_time(
     two = add_region("two", [site])
     async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
         primary, replication_supervisor = world.regions[site.region], world.regions[two.region].replication_supervisor()
-        lag = RegionLag(regions_of(two), replication_supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+        lag = RegionLag(
+            regions_of(two),
+            replication_supervisor,
+            TrioClock(),
+            lambda: True,
+            tuple,
+            {},
+            LagTarget(),
+            is_out_of_sync=lambda _: False,
+        )
         nursery.start_soon(replication_supervisor.run)
         await trio.sleep(1)
         assert lag.report("one").regions[0].in_time_share is None
@@ -129,7 +156,16 @@ async def test_a_region_suspects_its_removal_only_if_no_peer_replies(autojump_cl
     gossip = RegionGossip(
         regions, cast("RegionCalls", SimpleNamespace(request=fake_request)), nothing, lambda _: nothing()
     )
-    lag = RegionLag(regions, replication_supervisor, TrioClock(), lambda: True, tuple, gossip.probes, LagTarget())
+    lag = RegionLag(
+        regions,
+        replication_supervisor,
+        TrioClock(),
+        lambda: True,
+        tuple,
+        gossip.probes,
+        LagTarget(),
+        is_out_of_sync=lambda _: False,
+    )
     progress[TWO].problem = "unknown"
     with trio.move_on_after(16):
         await gossip.run()
@@ -154,7 +190,10 @@ async def test_the_report_shows_which_region_has_more_of_the_primarys_log() -> N
     ship(site, three)
     idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     lags = (
-        RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget()) for site in (two, three)
+        RegionLag(
+            regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget(), is_out_of_sync=lambda _: False
+        )
+        for site in (two, three)
     )
     less, more = (row.applied or 0 for lag in lags for row in lag.rows() if row.id == site.region)
     assert 0 < less < more
@@ -176,7 +215,16 @@ async def test_a_region_restored_from_a_backup_is_not_reported_as_in_sync(autoju
         replication_supervisor = world.add(two).replication_supervisor()
         nursery.start_soon(replication_supervisor.run)
         await trio.sleep(3)
-        lag = RegionLag(regions_of(two), replication_supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+        lag = RegionLag(
+            regions_of(two),
+            replication_supervisor,
+            TrioClock(),
+            lambda: True,
+            tuple,
+            {},
+            LagTarget(),
+            is_out_of_sync=lambda _: False,
+        )
         (row,) = lag.report("one").regions
         assert (row.state, "older copy" in row.problem) == ("away", True)
         nursery.cancel_scope.cancel()
@@ -186,7 +234,16 @@ def _problems(site: Site) -> dict[str, str]:
     waiting = {region: ReplicationProgress(Staleness(0.0)) for region in site.group}
     replication_supervisor = cast("ReplicationSupervisor", SimpleNamespace(progress=waiting))
     regions = cast("Regions", SimpleNamespace(me=site.number, metadata=site))
-    lag = RegionLag(regions, replication_supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+    lag = RegionLag(
+        regions,
+        replication_supervisor,
+        TrioClock(),
+        lambda: True,
+        tuple,
+        {},
+        LagTarget(),
+        is_out_of_sync=lambda _: False,
+    )
     return {row.name: row.problem for row in lag.rows() if row.problem}
 
 
@@ -225,7 +282,10 @@ async def test_a_region_lags_until_its_full_resync_has_ended(autojump_clock: Moc
     assert not sync(site, two, steps=1)
     idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     primary, late = (
-        RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget()) for site in (site, two)
+        RegionLag(
+            regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget(), is_out_of_sync=lambda _: False
+        )
+        for site in (site, two)
     )
 
     def shown_lag() -> list[tuple[str, int, float, float]]:
@@ -255,7 +315,16 @@ async def test_the_primary_estimates_the_bytes_left_in_a_full_resync(autojump_cl
         regions_of(site), cast("RegionCalls", SimpleNamespace(request=fake_request)), nothing, lambda _: nothing()
     )
     idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
-    lag = RegionLag(regions_of(site), idle, TrioClock(), lambda: True, tuple, gossip.probes, LagTarget())
+    lag = RegionLag(
+        regions_of(site),
+        idle,
+        TrioClock(),
+        lambda: True,
+        tuple,
+        gossip.probes,
+        LagTarget(),
+        is_out_of_sync=lambda _: False,
+    )
     assert lag.report("two").regions[0].lag_bytes == 2000
     with trio.move_on_after(1):
         await gossip.run()
@@ -273,7 +342,9 @@ async def test_the_last_data_region_beside_a_witness_is_reported(admin_state: Re
     two = add_region("two", [site])
     add_region("witness", [site, two], witness=True)
     supervisor = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
-    lag = RegionLag(regions_of(site), supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget())
+    lag = RegionLag(
+        regions_of(site), supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget(), is_out_of_sync=lambda _: False
+    )
     assert health.SINGLE_COPY not in {symptom.code for symptom in lag.symptoms()}
     await world.add(site).stand(world.add(two), admin_state)
     assert health.SINGLE_COPY in {symptom.code for symptom in lag.symptoms()}

@@ -136,7 +136,10 @@ async def test_a_change_is_acknowledged_when_enough_regions_have_it(level: GeoLe
     volume = group(TWO, THREE)
     volume.do(replace(shown(region_rows.realms(volume.state)[ROOT_REALM]), level=level))
     made = volume.make(b"x")
-    done, levels = Done((volume.state.inode(made.number),)), WriteQuorum(volume.state, BootClock())
+    done, levels = (
+        Done((volume.state.inode(made.number),)),
+        WriteQuorum(volume.state, BootClock(), is_alone=lambda: True),
+    )
     assert levels.is_far(done) == (needed > 0)
     assert not levels.is_far(Refused(errno.EEXIST))
     for count, region in enumerate((TWO, THREE)):
@@ -157,15 +160,15 @@ async def test_a_witness_completes_the_quorum_only_without_segment_data(autojump
     made = volume.make(b"x")
     volume.do(Acked(THREE, LogIndex(10**6)))
     done = Done((volume.state.inode(made.number),))
-    await WriteQuorum(volume.state, TrioClock()).reached(done)
+    await WriteQuorum(volume.state, TrioClock(), is_alone=lambda: True).reached(done)
     volume.write(made.number, 0, b"small", inline=True)
-    await WriteQuorum(volume.state, TrioClock()).reached(done)
+    await WriteQuorum(volume.state, TrioClock(), is_alone=lambda: True).reached(done)
     volume.write(made.number, 0, b"large")
     volume.make(b"y")
     with pytest.raises(Unreachable):
-        await WriteQuorum(volume.state, TrioClock()).reached(done)
+        await WriteQuorum(volume.state, TrioClock(), is_alone=lambda: True).reached(done)
     volume.do(Acked(TWO, LogIndex(10**6)))
-    await WriteQuorum(volume.state, TrioClock()).reached(done)
+    await WriteQuorum(volume.state, TrioClock(), is_alone=lambda: True).reached(done)
 
 
 async def test_already_applied_changes_are_acknowledged_at_once() -> None:

@@ -15,6 +15,7 @@ from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.keys import COMPLIANCE_PROFILES
 from dwd.statemachine.schema.protection_commands import PutDocument
 from dwd.wire import region_messages as wire
+from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.geo.groups import TWO, AloneMetadata, group
 
 
@@ -22,7 +23,7 @@ def region(calls, profile):
     volume = group(TWO)
     volume.state.put_version(NEWEST)
     volume.do(PutDocument(COMPLIANCE_PROFILES, profile, b"{}", None))
-    return (metadata := AloneMetadata(volume)), ProfileGate(metadata, calls, int)
+    return (metadata := AloneMetadata(volume)), ProfileGate(metadata, calls, int, enable=proceed)
 
 
 async def test_data_goes_only_to_a_region_whose_latest_report_has_the_profile():

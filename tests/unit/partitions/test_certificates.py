@@ -7,6 +7,7 @@ import trio
 
 from dwd.model.errors import Unreachable
 from dwd.partitions.groups import Groups
+from tests.unit.fixtures.lone_hooks import proceed
 
 
 @pytest.mark.parametrize(("state", "expected"), [(b"new", True), (b"old", False), ("hung", False), ("exited", True)])
@@ -18,6 +19,6 @@ async def test_a_group_process_must_confirm_its_certificates_unless_it_has_exite
             await trio.sleep_forever()
         return Mock(certificates=state)
 
-    groups = Groups(1, Mock(), Mock(), Mock())
+    groups = Groups(1, Mock(), Mock(), Mock(), upload_checkpoint=proceed)
     groups.placements, groups.run_command = lambda: {1: Mock(running=(1,))}, run_command
     assert await groups.use_certificates(b"new") is expected

@@ -7,6 +7,7 @@ import trio
 from dwd.model.errors import Unreachable
 from dwd.partitions.groups import Groups
 from dwd.system.net.relay import relay
+from tests.unit.fixtures.lone_hooks import proceed
 
 
 async def test_relays_leave_a_replica_that_hangs_once_another_serves(autojump_clock):
@@ -19,7 +20,7 @@ async def test_relays_leave_a_replica_that_hangs_once_another_serves(autojump_cl
 
     silent = Mock(run=trio.sleep_forever, receive_into=lambda _: trio.Event().wait())
     dial = AsyncMock(return_value=silent)
-    groups = Groups(9, Mock(), Mock(), dial)
+    groups = Groups(9, Mock(), Mock(), dial, upload_checkpoint=proceed)
     groups.request, groups.placements = inspect, lambda: {1: Mock(replicas=(1, 2, 3), leaving=())}
     with trio.fail_at(65):
         async with trio.open_nursery() as nursery:

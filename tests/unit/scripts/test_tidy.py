@@ -31,6 +31,7 @@ def test_function_length_limit(prefix: str) -> None:
     """A function, async or not, may have at most 70 lines."""
     assert texts("dwd/x.py", prefix + function_of(70)) == []
     assert texts("dwd/x.py", prefix + function_of(71)) == ["f has 71 lines, more than 70"]
+    assert texts("dwd/daemon/wiring/root.py", prefix + function_of(71)) == []
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ async def _with_dead_segment(tmp_path, voters=(1,), peering=None):
     consensus = SimpleNamespace(
         node_id=1, members=Configuration(voters), durable_index=storage.state.index, try_flush=try_flush
     )
-    storage.garbage.holds.recovery = RecoveryHold(SimpleNamespace(consensus=consensus, peering=peering), None)
+    storage.garbage.holds.recovery = RecoveryHold(peering, consensus, None)
     storage.do(SetAttributes(next(iter(storage.model)), size=0))
     return storage, consensus
 

@@ -156,7 +156,14 @@ async def test_a_dissolved_realm_has_no_primary() -> None:
         region_rows.put_region(volume.state, replace(region, acked=volume.state.index))
     replication_supervisor = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     RegionLag(
-        regions_of(volume), replication_supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget()
+        regions_of(volume),
+        replication_supervisor,
+        TrioClock(),
+        lambda: True,
+        tuple,
+        {},
+        LagTarget(),
+        is_out_of_sync=lambda _: False,
     ).check_removable("r2")
 
 

@@ -39,6 +39,7 @@ from dwd.wire.region_messages import (
     AskFeed,
     FetchFiles,
 )
+from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.geo.replication.region_pair import Pair
 from tests.unit.statemachine.geo.sites import copy_of, cursor, ship
 from tests.unit.statemachine.volume import STEP_NS
@@ -169,7 +170,11 @@ async def test_a_new_primary_keeps_data_missing_and_reports_it_as_missing(
         await pair.secondary.feed_source.files(replace(request, moment=None))
     snapshots = ReadViews(AsyncMock(), lambda: nullcontext(copy_of(site.state).store))
     exporter = DivergentExporter(
-        snapshots, SalvagingReader(site.state, pair.secondary.segments), site.state, UnshippedStore(tmp_path)
+        snapshots,
+        SalvagingReader(site.state, pair.secondary.segments),
+        site.state,
+        UnshippedStore(tmp_path),
+        audit=proceed,
     )
     await exporter.keep_differing(RegionId(1), [pair.file])
     assert [await path.read_bytes() for path in await trio.Path(tmp_path).glob("*/*/(incomplete)/f")] == [b"\x001\0\0"]
@@ -200,7 +205,9 @@ async def test_the_only_copy_of_data_is_exported_before_it_is_marked_missing(
     if is_disk_full:
         monkeypatch.setattr(files, "append", Mock(side_effect=StoreFailed("no room")))
         monkeypatch.setattr(old.segments, "abandon", AsyncMock())
-    exporter = DivergentExporter(snapshots, SalvagingReader(old.site.state, old.segments), old.site.state, files)
+    exporter = DivergentExporter(
+        snapshots, SalvagingReader(old.site.state, old.segments), old.site.state, files, audit=proceed
+    )
     await pair.resync_with(AsyncMock(), exporter)
     assert await pair.seen() == (b"abcd" if is_disk_full else b"????")
     kept = [await path.read_bytes() for path in await trio.Path(tmp_path).rglob("f")]

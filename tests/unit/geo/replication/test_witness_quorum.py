@@ -83,7 +83,7 @@ async def test_the_table_holds_after_a_restart(write: str, other_changes: str, a
     async with secondary_lost(fails_over=False) as (world, files):
         primary, (name, offset) = next(iter(world.regions.values())), _WRITES[write]
         primary.site.write(files[name], offset, b"NEW")
-        primary.levels = WriteQuorum(primary.site.state, TrioClock())
+        primary.levels = WriteQuorum(primary.site.state, TrioClock(), is_alone=lambda: True)
         assert await primary.make(b"named") == (other_changes == "continue")
 
 
@@ -311,7 +311,7 @@ async def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(res
         assert not await write_file(primary, number, 3, b"NEW")
         assert await primary.change(StoreData(None, (FileData(number, (), ((6, b"!"),)),)))
         if restarts:
-            primary.levels = WriteQuorum(primary.site.state, TrioClock())
+            primary.levels = WriteQuorum(primary.site.state, TrioClock(), is_alone=lambda: True)
         await primary.levels.confirm(ROOT)
         with pytest.raises(Unreachable, match="store file data"):
             await primary.levels.confirm(number)

@@ -38,6 +38,7 @@ from dwd.wire.region_messages import (
     KnownRegions,
     RegionRequest,
 )
+from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.geo.region_world import Region, UnlimitedSpace, World
 from tests.unit.statemachine.geo.sites import Site, copy_of
 
@@ -94,7 +95,7 @@ class Pair:
     def export_to(self, data_dir: Path, secondary: Site) -> None:
         reader = FileReader(secondary.state, Region(secondary, World()).segments)
         self.keep = DivergentExporter(
-            ReadViews(*self._parts(secondary.state)), reader, secondary.state, UnshippedStore(data_dir)
+            ReadViews(*self._parts(secondary.state)), reader, secondary.state, UnshippedStore(data_dir), audit=proceed
         ).keep_differing
 
     def _repair(self, _: RegionId) -> None:

@@ -17,6 +17,7 @@ from dwd.model.units import MIB
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData, Unlink
 from dwd.storage.files.reader import SalvagingReader
 from dwd.storage.metadata.read_views import ReadViews
+from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.geo.region_world import Region, World
 from tests.unit.statemachine.geo.promotion import promote
 from tests.unit.statemachine.geo.sites import Site, add_region, copy_of, create_first_region, ship, sync
@@ -36,7 +37,7 @@ async def _follow(site: Site, primary: Site, data_dir: Path) -> None:
     snapshots = ReadViews(consensus, lambda: nullcontext(copy_of(site.state).store))
     reader = SalvagingReader(site.state, Region(site, World()).segments)
     ship(primary, site)
-    await DivergentExporter(snapshots, reader, site.state, UnshippedStore(data_dir)).keep(primary.region)
+    await DivergentExporter(snapshots, reader, site.state, UnshippedStore(data_dir), audit=proceed).keep(primary.region)
     assert sync(primary, site)
 
 

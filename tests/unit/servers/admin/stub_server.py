@@ -96,6 +96,8 @@ async def running(
         wall_clock_ns=lambda: 42,
         stall_timeout=StallTimeout(lambda: node.stalled),
         role_of=role_of,
+        observers=(),
+        guards=(),
     )
     async with open_listener(directory, SOCKET) as listener, trio.open_nursery() as nursery:
         nursery.start_soon(gateway.run, listener)

@@ -242,6 +242,8 @@ async def test_an_unexpected_exception_propagates_out_of_the_gateway(tmp_path: P
         audit=lambda _: None,
         wall_clock_ns=lambda: 0,
         stall_timeout=StallTimeout(lambda: ""),
+        observers=(),
+        guards=(),
     )
     with pytest.RaisesGroup(ZeroDivisionError, flatten_subgroups=True):
         async with open_listener(tmp_path, SOCKET) as listener, trio.open_nursery() as nursery:

@@ -42,6 +42,7 @@ from dwd.system.runtime.io_priority import SyncPressure
 from dwd.system.runtime.tracing import Tracing
 from dwd.wire import messages as wire
 from tests.unit.fixtures.fakes import NoSyncs
+from tests.unit.fixtures.lone_hooks import ignore, no_auditing, no_partitions, open_gate
 from tests.unit.statemachine.volume import Volume
 
 SESSION = SessionId(bytes(16))
@@ -126,7 +127,7 @@ class Services:
     @property
     def gate(self) -> ClientGate:
         """No profile is enabled."""
-        return ClientGate()
+        return open_gate()
 
     async def hello(self, *_: object, **__: object) -> tuple[Mount, wire.Welcome]:
         """Accept every mount."""
@@ -187,13 +188,15 @@ class Services:
             cast("Mounts", self),
             cast("OrphanTracker", None),
             cast("FileReader", self),
-            FileApi(self, self, self, self, self, self),
+            FileApi(self, self, self, self, self, self, check_log_space=ignore),
             cast("SpaceTracker", self),
             cast("ReadConsistency", self),
             lambda _: 1,
             Tracing(SystemClock(), None, ""),
             cast("StrongReads", self.strong_reads),
             BoundedStaleness(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
+            partitions=no_partitions(),
+            auditing=no_auditing(),
         )
 
     async def answer(self, *, is_fresh: bool) -> None:

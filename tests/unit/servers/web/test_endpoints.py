@@ -8,6 +8,7 @@ import pytest
 from dwd.servers.web.endpoints import MonitoringEndpoints
 from dwd.servers.web.http import HttpRequest, HttpResponse
 from dwd.wire.metric import SECONDS_BOUNDS, Distribution, Label, Reading, counter, gauge, histogram
+from tests.unit.fixtures.lone_hooks import ANY_LOGIN, proceed
 
 TOKEN = "t" * 40
 UNREADY: list[str] = []
@@ -28,9 +29,9 @@ def readings() -> Sequence[Reading]:
 
 async def get(path: str = "/metrics", *, local: bool = True, token: str | None = None, **headers: str) -> HttpResponse:
     """Request a page, with localhost as the default Host header."""
-    page = await MonitoringEndpoints(readings, lambda: UNREADY, local, token).handle(
-        HttpRequest(path, {"host": "localhost:1"} | headers)
-    )
+    page = await MonitoringEndpoints(
+        readings, lambda: UNREADY, local, token, dashboard=None, logins=ANY_LOGIN, before_scrape=proceed
+    ).handle(HttpRequest(path, {"host": "localhost:1"} | headers))
     assert isinstance(page, HttpResponse)
     return page
 

@@ -18,8 +18,10 @@ from dwd.statemachine.schema.commands import Command, MakeVolume, OpenEpoch
 from dwd.statemachine.schema.outcomes import Done, Outcome
 from dwd.statemachine.schema.state import State
 from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.consensus.replicas import NOBODY
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import FileWal, open_wal
+from tests.unit.fixtures.lone_hooks import CONSENSUS_HOOKS
 from tests.unit.fixtures.storage_node import until
 
 VOLUME = VolumeId(b"v" * 16)
@@ -48,7 +50,7 @@ def consensus(wal: FileWal, store: SqliteStore) -> Consensus:
     """Return the leader of a single-node group, with a volume."""
     recovery = Recovery(drop_to=LogIndex(0))
     raft = RaftNode(Group(NODE, Voters(frozenset({NODE}))), recovery, LogIndex(0), lambda _: 0)
-    made = Consensus(raft, recovery.positions, wal, store, State(store))
+    made = Consensus(raft, recovery.positions, wal, store, State(store), replicas=NOBODY, **CONSENSUS_HOOKS)
     made.start()
     _submit(made, Command(1, MakeVolume(1, 0, 0, 0o755)))
     return made

@@ -12,6 +12,7 @@ from dwd.statemachine.schema.file_commands import Allocate, CloneRange, MakeUnna
 from dwd.statemachine.schema.outcomes import Done, Refused
 from dwd.storage.files.api import FileApi
 from dwd.wire.messages import Mutate, Store
+from tests.unit.fixtures.lone_hooks import ignore
 from tests.unit.statemachine.volume import Volume
 
 SESSION = b"s" * 16
@@ -34,7 +35,7 @@ class Node:
         volume.do(OpenSession(SESSION, "/mnt"))
         self.state = volume.state
         self.finish, self.when_durable = self.events.append, self.syncs.append
-        self.api = FileApi(self, self, self, self, self, self)
+        self.api = FileApi(self, self, self, self, self, self, check_log_space=ignore)
 
     def submit(self, *arguments):
         self.events.append("logged")

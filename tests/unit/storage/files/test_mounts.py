@@ -27,6 +27,7 @@ from dwd.storage.metadata.metadata import Metadata
 from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.messages import PROTOCOL_VERSION, Hello, Orphaned, Push
 from tests.unit.fixtures.fakes import DirectMetadata
+from tests.unit.fixtures.lone_hooks import ignore, mount_hooks
 from tests.unit.statemachine.volume import Volume
 
 ONE, TWO = NodeId(1), NodeId(2)
@@ -63,9 +64,10 @@ class StartedNode:
             cast("SpaceTracker", Mock()),
             MountMetricsAggregator(SystemClock(), 5.0),
             role,
+            **mount_hooks(),
         )
         self.dispatcher = ApplyEventDispatcher(
-            self.mounts, self.orphans, cast("BrickRoster", None), *[lambda: None] * 3
+            self.mounts, self.orphans, cast("BrickRoster", None), *[lambda: None] * 3, ignore
         )
 
     async def _send_release(self, numbers: Sequence[InodeNumber]) -> None:

@@ -41,7 +41,7 @@ class Orphans:
 
 async def _run_for(reaper: Reaper, seconds: float = 2.0) -> None:
     with trio.move_on_after(seconds):
-        await reaper.run()
+        await reaper.run(lambda _: False)
 
 
 async def test_an_orphan_waits_for_every_node_that_has_sessions(autojump_clock: trio.testing.MockClock) -> None:
@@ -94,7 +94,7 @@ async def test_reaping_a_large_file_yields_to_syncs_for_a_limited_time(autojump_
     orphans = Orphans()
     reaper = Reaper(cast("Metadata", orphans), lambda: {ONE})
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(reaper.run)
+        nursery.start_soon(reaper.run, lambda _: False)
         nursery.start_soon(keep_syncing, orphans.haste)
         await trio.sleep(1)
         for number in sorted(orphans.left):

@@ -28,6 +28,7 @@ from dwd.storage.files.space import SpaceTracker
 from dwd.storage.maintenance.quorum_space import QuorumSpace
 from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import make
+from tests.unit.fixtures.lone_hooks import SPACE_HOOKS
 
 ONE, TWO = BrickId(1), BrickId(2)
 METADATA = BrickSpace(GIB, GIB // 2, 7)
@@ -82,7 +83,9 @@ async def make_tracker(bricks: Bricks, disks: FakeDisks, files: FakeState | None
     disks.asked.clear()
     disks.queried_on_loop.clear()
     await bricks.measure()
-    return SpaceTracker(bricks, Protection(1, 1), cast("State", files or FakeState()), lambda: METADATA, lambda: 0)
+    return SpaceTracker(
+        bricks, Protection(1, 1), cast("State", files or FakeState()), lambda: METADATA, lambda: 0, **SPACE_HOOKS
+    )
 
 
 async def test_disks_are_never_queried_on_the_event_loop(tmp_path: Path, disks: FakeDisks, virtual_clock) -> None:
@@ -269,7 +272,9 @@ async def test_ample_space_requires_both_brick_and_metadata_space(
     disks.free = {1: bricks_free * GIB, 2: bricks_free * GIB}
     await bricks.measure()
     metadata = BrickSpace(8 * GIB, metadata_free * GIB, 7)
-    space = SpaceTracker(bricks, Protection(1, 1), cast("State", FakeState()), lambda: metadata, lambda: 0)
+    space = SpaceTracker(
+        bricks, Protection(1, 1), cast("State", FakeState()), lambda: metadata, lambda: 0, **SPACE_HOOKS
+    )
     assert space.has_ample_space == has_ample_space
 
 
@@ -317,7 +322,7 @@ async def test_a_full_node_accepts_changes_while_a_quorum_has_space(
     tmp_path, disks, others, version, is_refused, virtual_clock
 ):
     bricks, _ = make(tmp_path, 2)
-    space = SpaceTracker(bricks, Protection(1, 1), FakeState(), lambda: BrickSpace(GIB, 0, 7), lambda: 0)
+    space = SpaceTracker(bricks, Protection(1, 1), FakeState(), lambda: BrickSpace(GIB, 0, 7), lambda: 0, **SPACE_HOOKS)
     consensus = Mock(node_id=0, members=Mock(quorum=Voters(frozenset(range(len(others) + 1)))))
     quorum = QuorumSpace(consensus, Mock(version=version), space, AsyncMock(side_effect=others))
     space.may_rely_on_peers = quorum.is_expected

@@ -7,13 +7,14 @@ import pytest
 from dwd.model.errors import Unreachable
 from dwd.storage.files.api import FileApi
 from dwd.wire.messages import ALL_INODES
+from tests.unit.fixtures.lone_hooks import ignore
 from tests.unit.geo.replication.lost_secondary import secondary_lost
 from tests.unit.statemachine.geo.sites import ship
 
 
 async def _syncfs(quorum):
     metadata, pending = Mock(state=quorum.state), Mock()
-    FileApi(metadata, Mock(), Mock(), Mock(), Mock(), quorum).sync(ALL_INODES, pending)
+    FileApi(metadata, Mock(), Mock(), Mock(), Mock(), quorum, check_log_space=ignore).sync(ALL_INODES, pending)
     await pending.start.call_args.args[0]
     assert metadata.when_durable.called
 

@@ -25,11 +25,11 @@ async def admin(tmp_path: Path) -> AsyncIterator[AdminNode]:
 
 
 async def run_rebalance(admin: AdminNode) -> None:
-    """Run the mover until it has moved data and has nothing left to move."""
+    """Run the rebalancer until it has moved data and has nothing left to move."""
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(admin.storage.mover.run)
-            while not (status := admin.storage.mover.status()).bytes_moved or status.balance_left:  # noqa: ASYNC110
+            nursery.start_soon(admin.storage.rebalancer.run)
+            while not (status := admin.storage.rebalancer.status()).bytes_moved or status.balance_left:  # noqa: ASYNC110
                 await trio.sleep(0.005)
             nursery.cancel_scope.cancel()
 
@@ -37,8 +37,8 @@ async def run_rebalance(admin: AdminNode) -> None:
 async def bytes_moved_by_rebalance(admin: AdminNode) -> int:
     """Run a complete rebalance and return the number of bytes moved."""
     admin.storage.restart()
-    await admin.storage.mover.rebalance()
-    return admin.storage.mover.status().bytes_moved
+    await admin.storage.rebalancer.rebalance()
+    return admin.storage.rebalancer.status().bytes_moved
 
 
 async def test_list_reports_the_state_and_usage_of_every_brick(admin: AdminNode) -> None:
@@ -134,7 +134,7 @@ async def test_drain_empties_a_brick(tmp_path: Path) -> None:
     admin = AdminNode(tmp_path, bricks=8)
     await admin.storage.fill(6)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(admin.storage.mover.run)
+        nursery.start_soon(admin.storage.rebalancer.run)
         report = await admin.request(BrickReport, "brick drain", BrickDrainRequest(id=1, wait=True))
         nursery.cancel_scope.cancel()
     assert report.bytes_to_move > 0
@@ -216,7 +216,7 @@ async def test_balance_moves_at_most_20_percent_more_than_the_minimum(admin: Adm
     assert not (await admin.register.held(SEVEN)).shards
     await admin.bricks.balance(dry_run=False, show=admin.shown.append)
     await run_rebalance(admin)
-    assert 0 < admin.storage.mover.status().bytes_moved <= 1.2 * preview.least
+    assert 0 < admin.storage.rebalancer.status().bytes_moved <= 1.2 * preview.least
 
 
 async def test_a_cancelled_add_leaves_no_partial_state(admin: AdminNode, tmp_path: Path) -> None:

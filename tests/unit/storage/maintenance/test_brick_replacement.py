@@ -85,7 +85,7 @@ async def test_what_if_counts_only_rebuilt_shards_of_a_replaced_brick(admin: Adm
     async with trio.open_nursery() as nursery:
         nursery.start_soon(admin.storage.healer.heal)
         await until(lambda: admin.storage.healer.status().surveyed)
-        report = await admin.questions.what_if(["3"], 10, admin.shown.append)
+        report = await admin.placement_reports.what_if(["3"], 10, admin.shown.append)
         nursery.cancel_scope.cancel()
     assert [(row.fate, row.files) for row in report.exposed] == [("unreadable", 4)]
 
@@ -218,7 +218,7 @@ async def test_remove_requires_a_drained_brick(tmp_path: Path) -> None:
     with pytest.raises(BrickInUse, match="holds"):
         await admin.brick_replacer.remove(number, force=False, dry_run=False)
     await admin.bricks.drain(number, force=False, dry_run=False)
-    await admin.storage.mover.drain()
+    await admin.storage.rebalancer.drain()
     preview = await admin.brick_replacer.remove(number, force=False, dry_run=True)
     assert (preview.dry_run, preview.standing) == (True, "draining")
     report = await admin.request(BrickReport, "brick remove", BrickRemoveRequest(id=number))

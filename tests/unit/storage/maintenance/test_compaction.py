@@ -45,7 +45,7 @@ async def test_compaction_groups_data_by_protection(autojump_clock: trio.testing
         volume.do(SetPolicy(number, wanted))
         volume.write(number, 0, b"inline", inline=True)
     segments = MemorySegments(volume, MIRROR)
-    compactor = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    compactor = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments), collector=None)
     await run_for(compactor, 60)
     assert sorted(segments.wanted, key=lambda p: p.m) == [MIRROR, MIRROR, RS, RS]
     assert not {segment.id for segment in volume.state.segments(b"S")} & {segment for _, segment in old}
@@ -58,7 +58,7 @@ async def test_a_deferred_round_copies_nothing(autojump_clock) -> None:
     volume = Volume()
     make_mostly_dead_segments(volume, 3)
     segments = MemorySegments(volume, MIRROR)
-    await run_for(Compactor(DirectMetadata(volume), segments, lambda: True), 10)
+    await run_for(Compactor(DirectMetadata(volume), segments, lambda: True, collector=None), 10)
     assert segments.wanted == []
 
 
@@ -69,7 +69,7 @@ async def test_a_lost_segment_does_not_block_compaction_of_others(autojump_clock
     lost = old[0][1]
     segments = MemorySegments(volume, MIRROR)
     segments.lost.add(lost)
-    await run_for(Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments)), 60)
+    await run_for(Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments), collector=None), 60)
     assert {segment.id for segment in volume.state.segments(b"S")} & {segment for _, segment in old} == {lost}
     assert segments.wanted == [MIRROR, RS]
     volume.check()
@@ -80,7 +80,7 @@ async def test_a_plan_with_no_readable_extent_writes_no_segment() -> None:
     ((_, lost),) = make_mostly_dead_segments(volume, 1)
     segments = MemorySegments(volume, MIRROR)
     segments.lost.add(lost)
-    compactor = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    compactor = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments), collector=None)
     plan, _ = plan_compaction(volume.state, SegmentId(0), MIRROR)
     assert plan.moves
     assert await compactor.perform(plan) == 0
@@ -113,7 +113,7 @@ async def test_small_extents_are_fetched_in_one_read(corrupt_offset: int, moved:
     before = volume.read(number)
     segments = CorruptSegments(volume, MIRROR)
     segments.corrupt_offset = corrupt_offset
-    compactor = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments))
+    compactor = Compactor(cast("Metadata", DirectMetadata(volume)), cast("Segments", segments), collector=None)
     plan, _ = plan_compaction(volume.state, SegmentId(0), MIRROR)
     assert (await compactor.perform(plan), segments.reads) == (moved, reads)
     assert volume.read(number) == before
@@ -125,7 +125,7 @@ async def test_compaction_yields_to_syncs_for_a_limited_time(autojump_clock: tri
     volume = Volume()
     metadata, segments = DirectMetadata(volume), MemorySegments(volume, MIRROR)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(Compactor(cast("Metadata", metadata), cast("Segments", segments)).run)
+        nursery.start_soon(Compactor(cast("Metadata", metadata), cast("Segments", segments), collector=None).run)
         nursery.start_soon(keep_syncing, metadata.haste)
         for name in (b"first", b"second"):
             segment = volume.segment(bytes(100))

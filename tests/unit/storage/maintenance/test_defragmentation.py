@@ -44,8 +44,8 @@ class World(Volume):
         self.random = random.Random(1)
         self.segments = MemorySegments(self, NONE)
         metadata = cast("Metadata", DirectMetadata(self))
-        compactor = Compactor(metadata, cast("Segments", self.segments))
-        throttle = BackgroundThrottle(budget or Budget(), lambda: 0)
+        compactor = Compactor(metadata, cast("Segments", self.segments), collector=None)
+        throttle = BackgroundThrottle(budget or Budget(), lambda: 0, sharers=lambda: 1)
         space = cast("SpaceTracker", self)
         self.defragmenter = Defragmenter(metadata, compactor, throttle, space, GarbageHolds(metadata), NONE)
 

@@ -32,6 +32,7 @@ from dwd.storage.maintenance.unknown_shards import SWEPT_MAX
 from dwd.storage.segments.segments import new_buffer
 from dwd.wire.messages import Store
 from tests.harness.virtual_time import Gate
+from tests.unit.fixtures.lone_hooks import backup_holds
 from tests.unit.fixtures.storage_node import LENGTH, NoSpaceKeeper, StorageNode, until
 
 
@@ -211,7 +212,9 @@ def _cluster_collector(storage: StorageNode, *, is_leader: bool) -> GarbageColle
     """Return the collector of node 1 in a multi-node cluster."""
     space = cast("SpaceTracker", NoSpaceKeeper())
     role = NodeRole(NodeId(1), lambda: is_leader, lambda: False)
-    return GarbageCollector(storage.metadata, storage.segments, space, storage.claims, role)
+    return GarbageCollector(
+        storage.metadata, storage.segments, space, storage.claims, role, holds=backup_holds(storage.metadata)
+    )
 
 
 async def test_a_node_sweeps_only_orphans_of_its_own_epochs(tmp_path: Path) -> None:
@@ -269,7 +272,9 @@ async def test_a_new_leader_sweeps_the_orphans_of_its_predecessor(
     is_leader = [False]
     space = cast("SpaceTracker", NoSpaceKeeper())
     role = NodeRole(NodeId(1), lambda: is_leader[0], lambda: False)
-    collector = GarbageCollector(storage.metadata, storage.segments, space, storage.claims, role)
+    collector = GarbageCollector(
+        storage.metadata, storage.segments, space, storage.claims, role, holds=backup_holds(storage.metadata)
+    )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(collector.run_sweeps)
         await collector.swept.wait()

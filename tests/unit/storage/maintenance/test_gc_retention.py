@@ -16,6 +16,7 @@ from dwd.geo.replication.deferred_acks import DeferredAcks
 from dwd.geo.replication.feed_server import FeedServer
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import ROOT, BrickId, InodeNumber, SegmentId
+from dwd.model.log_history import LogHistory
 from dwd.model.topology import BrickAdminState
 from dwd.ports import DurableStore
 from dwd.statemachine.geo.pinned_segments import PinnedSegments, find_dead
@@ -73,7 +74,13 @@ def _node_with_remote_region(directory: Path) -> tuple[StorageNode, FeedServer]:
     reader = FileReader(storage.state, storage.segments)
     deferred_acks = DeferredAcks(lambda: True, lambda: None)
     return storage, FeedServer(
-        storage.metadata, storage.segments, reader, lambda _: 0, lambda: storage.state.index, deferred_acks
+        storage.metadata,
+        storage.segments,
+        reader,
+        lambda _: 0,
+        lambda: storage.state.index,
+        deferred_acks,
+        history=LogHistory,
     )
 
 

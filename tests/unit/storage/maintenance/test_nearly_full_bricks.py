@@ -55,14 +55,14 @@ async def test_what_if_gives_no_rebuild_time_without_free_space(
     """Healing may use the reserve, but no more."""
     held = await admin.register.held(ONE)
     set_free_space(admin, monkeypatch, held.bytes)
-    assert (await admin.questions.what_if(["1"], 1, admin.shown.append)).waiting == 0
+    assert (await admin.placement_reports.what_if(["1"], 1, admin.shown.append)).waiting == 0
     set_free_space(admin, monkeypatch, 1000)
-    report = await admin.questions.what_if(["1"], 1, admin.shown.append)
+    report = await admin.placement_reports.what_if(["1"], 1, admin.shown.append)
     assert (report.waiting, report.seconds) == (held.shards, None)
 
 
 async def test_waiting_for_a_stalled_drain_fails(admin: AdminNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The mover is not running in this test."""
+    """The rebalancer is not running in this test."""
     monkeypatch.setattr(brick_operations, "_STALLED_S", 0.1)
     await admin.bricks.drain(ONE, force=False, dry_run=False)
     with pytest.raises(Stalled, match=r"the last .* shards on brick 1 have not moved"):

@@ -44,14 +44,14 @@ async def test_copies_are_spread_again_after_a_short_node_outage(
     locations = ["r/a", "r/a", "r/b"]
     storage = _make_node(tmp_path, Protection(1, 1), Level.NODE, locations)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.mover.run)
+        nursery.start_soon(storage.rebalancer.run)
         await trio.testing.wait_all_tasks_blocked()
         await storage.hide(3)
         await storage.fill(2, 4096)
         assert _max_shards_per_location(storage, locations) == 2
         with monkeypatch.context() as patch:
             if in_flight:
-                patch.setattr(storage.mover, "_chunks", lambda: iter(()))
+                patch.setattr(storage.rebalancer, "_chunks", lambda: iter(()))
             await storage.bring_back(3)
             await trio.testing.wait_all_tasks_blocked()
         virtual_clock.jump(60 if in_flight else 0)
@@ -76,7 +76,7 @@ async def test_the_fallback_during_an_outage_can_be_spread_over_both_nodes(
     assert (_modes(storage), storage.healer.status().upgraded) == ({(_TWO_TWO, FOUR_TWO)}, 0)
     for number in (7, 8):
         await storage.bring_back(number)
-    await storage.mover.rebalance()
+    await storage.rebalancer.rebalance()
     assert _max_shards_per_location(storage, locations) == 2
 
 

@@ -161,7 +161,7 @@ async def test_the_margin_of_metadata_is_the_number_of_spare_voters(
     admin: AdminNode, spare: int, outcome: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a majority no file is readable, however many shards remain, and nothing is healed."""
-    monkeypatch.setattr(admin.questions, "spare_voters", lambda _: spare)
+    monkeypatch.setattr(admin.placement_reports, "spare_voters", lambda _: spare)
     await admin.storage.fill(1)
     admin.storage.add_brick(7)
     admin.storage.do(StoreData(None, (FileData(admin.storage.make(b"small"), (), ((0, b"abc"),)),)))

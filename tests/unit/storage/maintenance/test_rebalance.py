@@ -28,10 +28,10 @@ async def test_a_drained_brick_holds_no_shards(tmp_path: Path) -> None:
     victim = next(s for s in storage.state.segments(b"S") if 3 in s.bricks)
     flip(storage.shard(victim.id, victim.bricks.index(BrickId(3))))
     storage.stand(3, BrickAdminState.DRAINING)
-    await storage.mover.drain()
+    await storage.rebalancer.drain()
     assert _shards_on(storage, 3) == 0
-    assert storage.mover.status().draining == {3: 0}
-    assert storage.mover.status().bytes_moved > 0
+    assert storage.rebalancer.status().draining == {3: 0}
+    assert storage.rebalancer.status().bytes_moved > 0
     await storage.check_intact()
 
 
@@ -40,12 +40,12 @@ async def test_a_drain_without_a_target_brick_waits(tmp_path: Path) -> None:
     storage = StorageNode(tmp_path)
     await storage.fill(3)
     storage.stand(3, BrickAdminState.DRAINING)
-    await storage.mover.drain()
-    left = storage.mover.status().draining[BrickId(3)]
+    await storage.rebalancer.drain()
+    left = storage.rebalancer.status().draining[BrickId(3)]
     assert left == sum(shard_bytes(segment) for segment in storage.state.segments(b"S"))
     assert _shards_on(storage, 3) == 3
     storage.add_brick(7)
-    await storage.mover.drain()
+    await storage.rebalancer.drain()
     assert _shards_on(storage, 3) == 0
     await storage.check_intact()
 
@@ -64,9 +64,9 @@ async def test_reactivating_a_brick_stops_its_drain(tmp_path: Path, monkeypatch:
             storage.stand(3, BrickAdminState.ACTIVE)
 
     storage.log.before = reactivate
-    await storage.mover.drain()
+    await storage.rebalancer.drain()
     assert _shards_on(storage, 3) == before - 1
-    assert storage.mover.status().draining == {}
+    assert storage.rebalancer.status().draining == {}
     await storage.check_intact()
 
 
@@ -84,11 +84,11 @@ async def test_a_drain_reports_a_full_target_and_can_be_retried(
 
     with monkeypatch.context() as patch:
         patch.setattr(storage.bricks.find(BrickId(7)), "write_shard", full)
-        await storage.mover.drain()
-    assert "full" in storage.mover.status().problem
+        await storage.rebalancer.drain()
+    assert "full" in storage.rebalancer.status().problem
     await storage.check_intact()
     await storage.bricks.measure()
-    await storage.mover.drain()
+    await storage.rebalancer.drain()
     assert _shards_on(storage, 3) == 0
 
 
@@ -101,16 +101,16 @@ async def test_rebalancing_onto_a_new_brick_moves_close_to_the_minimum(
     await storage.fill(14, 4096)
     total = sum(holdings(storage.state.segments(b"S")).by_brick.values())
     storage.add_brick(7)
-    await storage.mover.rebalance()
+    await storage.rebalancer.rebalance()
     held = holdings(storage.state.segments(b"S")).by_brick
     shard_size = shard_bytes(next(storage.state.segments(b"S")))
-    assert storage.mover.status().bytes_moved <= 1.2 * total / 7
+    assert storage.rebalancer.status().bytes_moved <= 1.2 * total / 7
     assert all(abs(held[BrickId(n)] - total / 7) <= shard_size for n in range(1, 8))
-    assert storage.mover.status().balance_left == 0
+    assert storage.rebalancer.status().balance_left == 0
     await storage.check_intact()
-    moved = storage.mover.status().bytes_moved
-    await storage.mover.rebalance()
-    assert storage.mover.status().bytes_moved == moved
+    moved = storage.rebalancer.status().bytes_moved
+    await storage.rebalancer.rebalance()
+    assert storage.rebalancer.status().bytes_moved == moved
 
 
 async def test_rebalancing_respects_brick_weights(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ async def test_rebalancing_respects_brick_weights(tmp_path: Path) -> None:
     await storage.fill(24, 4096)
     before = _shards_on(storage, 2)
     storage.stand(2, BrickAdminState.ACTIVE, weight=0.25)
-    await storage.mover.rebalance()
+    await storage.rebalancer.rebalance()
     assert _shards_on(storage, 2) < before - 3
     # each other brick can take less than one more shard
     assert _shards_on(storage, 2) == pytest.approx(48 * 0.25 / 3.25, abs=3)
@@ -134,9 +134,9 @@ async def test_a_brick_that_returns_after_the_grace_period_is_refilled(
     await storage.fill(14, 4096)
     before = _shards_on(storage, 3)
     left: set[int] = set()
-    storage.log.before = lambda _: left.add(storage.mover.status().balance_left)
+    storage.log.before = lambda _: left.add(storage.rebalancer.status().balance_left)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.mover.run)
+        nursery.start_soon(storage.rebalancer.run)
         await storage.hide(3)
         virtual_clock.jump(GRACE_S - 1)
         await storage.bring_back(3)
@@ -149,7 +149,7 @@ async def test_a_brick_that_returns_after_the_grace_period_is_refilled(
         assert _shards_on(storage, 3) == 0
         left.clear()
         await storage.bring_back(3)
-        await until(lambda: _shards_on(storage, 3) >= before - 1 and not storage.mover.status().balance_left)
+        await until(lambda: _shards_on(storage, 3) >= before - 1 and not storage.rebalancer.status().balance_left)
         nursery.cancel_scope.cancel()
     assert max(left) > 0
     for number in storage.bricks.online():
@@ -162,10 +162,10 @@ async def test_a_new_brick_is_filled_automatically(tmp_path: Path, virtual_clock
     storage = StorageNode(tmp_path)
     await storage.fill(14, 4096)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.mover.run)
+        nursery.start_soon(storage.rebalancer.run)
         await trio.testing.wait_all_tasks_blocked()
         storage.add_brick(7)
-        await until(lambda: _shards_on(storage, 7) > 0 and not storage.mover.status().balance_left)
+        await until(lambda: _shards_on(storage, 7) > 0 and not storage.rebalancer.status().balance_left)
         nursery.cancel_scope.cancel()
     assert _shards_on(storage, 7) >= 14 * 6 // 7 - 1
     await storage.check_intact()
@@ -185,7 +185,7 @@ async def test_rebalancing_spreads_shards_over_new_failure_domains(tmp_path: Pat
         changed = storage.state.find_brick(record.id)
         assert changed is not None
         storage.bricks.update(changed)
-    await storage.mover.rebalance()
+    await storage.rebalancer.rebalance()
     for segment in storage.state.segments(b"S"):
         assert max(Counter(storage.bricks.domain(brick) for brick in segment.bricks).values()) == 2
     await storage.check_intact()
@@ -202,10 +202,10 @@ async def test_the_mover_drains_and_rebalances_in_the_background(
     storage.log.before = lambda _: logged.set()
     for _ in range(2):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(storage.mover.run)
+            nursery.start_soon(storage.rebalancer.run)
             await until(lambda: not _shards_on(storage, 5))
             storage.stand(5, BrickAdminState.ACTIVE)
-            storage.mover.balance()
+            storage.rebalancer.balance()
             while not _shards_on(storage, 5):
                 assert await logged.wait(600)
             nursery.cancel_scope.cancel()
@@ -221,11 +221,11 @@ async def test_the_mover_drains_and_rebalances_in_the_background(
 async def test_a_drain_or_reweight_requested_on_another_node_starts_at_once(
     tmp_path: Path, virtual_clock: trio.testing.MockClock
 ) -> None:
-    """The mover learns of it only through the brick record."""
+    """The rebalancer learns of it only through the brick record."""
     storage = StorageNode(tmp_path, bricks=8)
     await storage.fill(8, 4096)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.mover.run)
+        nursery.start_soon(storage.rebalancer.run)
         await trio.testing.wait_all_tasks_blocked()
         with trio.fail_after(100):
             storage.stand(5, BrickAdminState.DRAINING)

@@ -147,7 +147,7 @@ async def test_a_pass_is_spread_evenly_over_the_scrub_period(
     mock_clock.autojump_threshold = 0
     instant = _InstantSegments()
     scrubber = Scrubber(
-        storage.metadata, instant, storage.mixed_converter, storage.throttle, TrioClock(), period_s=DAY_S
+        storage.metadata, instant, storage.mixed_converter, storage.throttle, TrioClock(), period_s=DAY_S, after_pass=()
     )  # type: ignore[arg-type]
     start = trio.current_time()
     async with trio.open_nursery() as nursery:

@@ -30,17 +30,19 @@ async def _seconds_for(throttle: BackgroundThrottle, megabytes: int, operations:
 
 async def test_there_is_no_throttling_without_foreground_io(autojump_clock: trio.testing.MockClock) -> None:
     """An idle volume heals at full speed."""
-    assert await _seconds_for(BackgroundThrottle(Budget(), Foreground()), 1000) == 0
+    assert await _seconds_for(BackgroundThrottle(Budget(), Foreground(), sharers=lambda: 1), 1000) == 0
 
 
 async def test_the_byte_rate_limit_is_enforced(autojump_clock: trio.testing.MockClock) -> None:
     """The rate that the operator configured is never exceeded."""
-    assert await _seconds_for(BackgroundThrottle(Budget(bytes_per_s=10 * MIB), Foreground()), 50) == pytest.approx(5)
+    assert await _seconds_for(
+        BackgroundThrottle(Budget(bytes_per_s=10 * MIB), Foreground(), sharers=lambda: 1), 50
+    ) == pytest.approx(5)
 
 
 async def test_the_operation_rate_limit_is_enforced(autojump_clock: trio.testing.MockClock) -> None:
     """Many small shards cost seeks, so operations are limited too."""
-    throttle = BackgroundThrottle(Budget(bytes_per_s=1000 * MIB, operations_per_s=50), Foreground())
+    throttle = BackgroundThrottle(Budget(bytes_per_s=1000 * MIB, operations_per_s=50), Foreground(), sharers=lambda: 1)
     assert await _seconds_for(throttle, 20, 5) == pytest.approx(2)
 
 
@@ -66,28 +68,34 @@ async def _seconds_under_load(
 async def test_background_work_yields_to_foreground_io(autojump_clock: trio.testing.MockClock) -> None:
     """It runs at one eighth of the foreground rate."""
     foreground = Foreground()
-    seconds = await _seconds_under_load(BackgroundThrottle(Budget(), foreground), foreground, 200 * MIB, 400)
+    seconds = await _seconds_under_load(
+        BackgroundThrottle(Budget(), foreground, sharers=lambda: 1), foreground, 200 * MIB, 400
+    )
     assert 400 / seconds == pytest.approx(25, rel=0.1)
 
 
 async def test_background_work_has_a_minimum_rate_under_load(autojump_clock: trio.testing.MockClock) -> None:
     """A slow foreground stream must not starve healing."""
     foreground = Foreground()
-    seconds = await _seconds_under_load(BackgroundThrottle(Budget(), foreground), foreground, 10 * MIB, 80)
+    seconds = await _seconds_under_load(
+        BackgroundThrottle(Budget(), foreground, sharers=lambda: 1), foreground, 10 * MIB, 80
+    )
     assert 80 / seconds == pytest.approx(8, rel=0.1)
 
 
 async def test_background_work_has_a_maximum_rate_under_load(autojump_clock: trio.testing.MockClock) -> None:
     """A high rate of cached reads says nothing about spare disk and CPU capacity."""
     foreground = Foreground()
-    seconds = await _seconds_under_load(BackgroundThrottle(Budget(), foreground), foreground, 2000 * MIB, 400)
+    seconds = await _seconds_under_load(
+        BackgroundThrottle(Budget(), foreground, sharers=lambda: 1), foreground, 2000 * MIB, 400
+    )
     assert 400 / seconds == pytest.approx(40, rel=0.1)
 
 
 async def test_a_deadline_takes_priority_over_foreground_io(autojump_clock: trio.testing.MockClock) -> None:
     """The rate needed to meet the deadline is granted, up to the configured limit."""
     foreground = Foreground()
-    throttle = BackgroundThrottle(Budget(bytes_per_s=120 * MIB), foreground)
+    throttle = BackgroundThrottle(Budget(bytes_per_s=120 * MIB), foreground, sharers=lambda: 1)
     throttle.least_bytes_per_s = 100 * MIB
     assert 400 / await _seconds_under_load(throttle, foreground, 100 * MIB, 400) == pytest.approx(100, rel=0.1)
     throttle.least_bytes_per_s = 500 * MIB
@@ -97,7 +105,7 @@ async def test_a_deadline_takes_priority_over_foreground_io(autojump_clock: trio
 async def test_the_foreground_is_sampled_before_work_resumes(autojump_clock: trio.testing.MockClock) -> None:
     """After a pause, even the first megabytes yield to a stream that started in the meantime."""
     foreground = Foreground()
-    throttle = BackgroundThrottle(Budget(), foreground)
+    throttle = BackgroundThrottle(Budget(), foreground, sharers=lambda: 1)
     await throttle.spend(MIB, 1)
     await trio.sleep(100)
     async with trio.open_nursery() as nursery:
@@ -116,7 +124,7 @@ async def test_the_foreground_is_sampled_before_work_resumes(autojump_clock: tri
 async def test_background_io_does_not_count_as_foreground_load(autojump_clock: trio.testing.MockClock) -> None:
     """Background reads go through the same counters, and must not throttle themselves."""
     foreground = Foreground()
-    throttle = BackgroundThrottle(Budget(), foreground)
+    throttle = BackgroundThrottle(Budget(), foreground, sharers=lambda: 1)
     await throttle.spend(0, 0)
     for _ in range(20):
         await trio.sleep(0.1)
@@ -128,7 +136,7 @@ async def test_background_io_does_not_count_as_foreground_load(autojump_clock: t
 async def test_full_speed_resumes_after_foreground_io_ends(autojump_clock: trio.testing.MockClock) -> None:
     """A pause between two files does not count as the end, but one idle second does."""
     foreground = Foreground()
-    throttle = BackgroundThrottle(Budget(), foreground)
+    throttle = BackgroundThrottle(Budget(), foreground, sharers=lambda: 1)
     assert await _seconds_under_load(throttle, foreground, 100 * MIB, 20) > 0.5
     for _ in range(6):
         await trio.sleep(0.3)
@@ -140,7 +148,7 @@ async def test_full_speed_resumes_after_foreground_io_ends(autojump_clock: trio.
 async def test_new_foreground_io_is_detected_at_once(autojump_clock: trio.testing.MockClock) -> None:
     """Unthrottled work yields within two samples, so that even a short read is noticed before it ends."""
     foreground = Foreground()
-    throttle = BackgroundThrottle(Budget(), foreground)
+    throttle = BackgroundThrottle(Budget(), foreground, sharers=lambda: 1)
     for _ in range(100):
         await throttle.spend(MIB, 1)
         await trio.sleep(0.005)
@@ -156,7 +164,7 @@ async def test_new_foreground_io_is_detected_at_once(autojump_clock: trio.testin
 async def test_the_foreground_counts_as_idle_only_after_a_second(autojump_clock: trio.testing.MockClock) -> None:
     """A pause between two files does not mean that foreground work has ended."""
     foreground = Foreground()
-    throttle = BackgroundThrottle(Budget(), foreground)
+    throttle = BackgroundThrottle(Budget(), foreground, sharers=lambda: 1)
     await throttle.spend(0, 0)
     foreground.bytes += 100 * MIB
     await trio.sleep(0.1)

@@ -1,6 +1,7 @@
 """Compare-and-set retries: concurrent updates of a record do not overwrite each other."""
 
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -9,8 +10,10 @@ from dwd.cluster.cluster import Cluster
 from dwd.cluster.membership import with_admin_state
 from dwd.codec.node_settings import NodeSettings
 from dwd.model.cluster import NodeAdminState
+from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import NamespaceRefusal, Overloaded
 from dwd.model.ids import BrickId, LogIndex
+from dwd.model.tiers import NOTHING_CHOSEN
 from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import Operation, PutBrick
 from dwd.statemachine.schema.outcomes import Done
@@ -89,7 +92,16 @@ async def test_a_node_announcement_preserves_a_concurrent_drain() -> None:
     assert known is not None
     drain = with_admin_state(known, NodeAdminState.DRAINING)
     metadata = ContendedMetadata(volume, drain)
-    cluster = Cluster(IDENTITY, cast("Metadata", metadata), Clock(volume), FakeListening("a:1"))
+    cluster = Cluster(
+        IDENTITY,
+        cast("Metadata", metadata),
+        Clock(volume),
+        FakeListening("a:1"),
+        choices=NOTHING_CHOSEN,
+        prepared=lambda: BASELINE,
+        buckets=Mock(present=None),
+        wrapped_key=lambda: None,
+    )
     moved: NodeSettings = replace(SETTINGS, address="elsewhere:1")
     await cluster.announce(moved)
     found = volume.state.find_node(ONE)

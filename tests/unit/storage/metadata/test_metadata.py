@@ -10,6 +10,7 @@ from dwd.statemachine.schema.commands import Command, OpenEpoch, RaiseVersion
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from tests.unit.fixtures.ensemble import Ensemble
+from tests.unit.fixtures.lone_hooks import METADATA_HOOKS
 from tests.unit.storage.metadata.settable_clock import NOW, Clock
 
 HOURS = 7200 * NS_PER_S
@@ -24,7 +25,7 @@ async def test_a_clock_that_was_far_ahead_does_not_freeze_timestamps(ensemble: E
     await ensemble.make(1)
     first, clock = ensemble.machines[1], Clock()
     assert first.state is not None
-    metadata = Metadata(first.running, first.state, clock)
+    metadata = Metadata(first.running, first.state, clock, **METADATA_HOOKS)
 
     async def logged_at(now: int) -> int:
         clock.now = now
@@ -63,7 +64,7 @@ async def test_a_batch_of_commands_reads_the_clock_twice(ensemble: Ensemble, ste
     times: list[int] = []
     first.running.on_applied.append(lambda command, _: times.append(command.time - NOW))
     operation = SessionOperation(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))
-    Metadata(first.running, first.state, clock).log([operation] * 4)
+    Metadata(first.running, first.state, clock, **METADATA_HOOKS).log([operation] * 4)
     assert (times, clock.read_count) == (offsets, 2)
 
 
@@ -74,7 +75,7 @@ async def test_an_operation_that_needs_remote_acks_expedites_the_sync(
     await ensemble.make(1)
     first, expedited_at = ensemble.machines[1], list[int]()
     assert first.state is not None
-    metadata = Metadata(first.running, first.state, Clock())
+    metadata = Metadata(first.running, first.state, Clock(), **METADATA_HOOKS)
     monkeypatch.setattr(metadata.syncs, "hurry", lambda: expedited_at.append(first.running.applied))
     operations = [SessionOperation(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))]
     metadata.log(operations)

@@ -7,6 +7,7 @@ from dwd.statemachine.schema.commands import MakeNode, OpenSession, TakeNumbers
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
 from tests.unit.fixtures.ensemble import Ensemble
+from tests.unit.fixtures.lone_hooks import METADATA_HOOKS
 from tests.unit.storage.metadata.settable_clock import Clock
 
 
@@ -15,7 +16,7 @@ async def test_a_number_is_kept_if_its_allocation_is_logged_but_not_applied(ense
     await ensemble.make(1)
     leader, session = ensemble.machines[1], SessionId(b"s" * 16)
     assert leader.state is not None
-    metadata = Metadata(leader.running, leader.state, Clock())
+    metadata = Metadata(leader.running, leader.state, Clock(), **METADATA_HOOKS)
     await metadata.perform(OpenSession(session, "/mnt"))
     number = InodeNumber(leader.state.volume.next_number)
     allocate, create = TakeNumbers(InodeNumber(0), 8), MakeNode(ROOT, b"file", number, stat.S_IFREG | 0o644, 0, 0)

@@ -9,6 +9,7 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.storage.segments.segments import Segments, new_buffer
 from tests.unit.fixtures.brick_set import VOLUME, FaultyBrick, make
+from tests.unit.fixtures.lone_hooks import SEGMENT_HOOKS
 
 SEGMENT = SegmentId(0x01_0000000123)
 FOUR_TWO = Protection(4, 2)
@@ -33,4 +34,4 @@ async def make_segments(
 ) -> tuple[Segments, dict[int, FaultyBrick]]:
     """Return a Segments over new bricks, and the bricks."""
     bricks, made = make(root, count)
-    return Segments(VOLUME, bricks, mode), made
+    return Segments(VOLUME, bricks, mode, **SEGMENT_HOOKS), made

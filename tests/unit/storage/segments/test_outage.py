@@ -11,6 +11,7 @@ from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState
 from dwd.storage.segments.segments import Segments, new_buffer
 from tests.unit.fixtures.brick_set import VOLUME, make, record
+from tests.unit.fixtures.lone_hooks import SEGMENT_HOOKS
 
 CONTENT = random.Random(1).randbytes(300_000)
 
@@ -24,7 +25,7 @@ def fault(code):
 class StoredSegment:
     async def write(self, path):
         self.bricks, disks = make(path, 6)
-        self.segments = Segments(VOLUME, self.bricks, Protection(4, 2))
+        self.segments = Segments(VOLUME, self.bricks, Protection(4, 2), **SEGMENT_HOOKS)
         buffer = new_buffer(len(CONTENT))
         buffer[: len(CONTENT)] = CONTENT
         self.segment = await self.segments.write(1, buffer, len(CONTENT))

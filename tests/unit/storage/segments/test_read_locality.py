@@ -14,6 +14,7 @@ from dwd.model.segment import Segment
 from dwd.model.topology import Domain
 from dwd.storage.segments.segments import Segments, new_buffer
 from tests.unit.fixtures.brick_set import VOLUME, FaultyBrick, make, record
+from tests.unit.fixtures.lone_hooks import SEGMENT_HOOKS
 
 SEGMENT = SegmentId(0x01_0000000123)
 BYTES = random.Random(1).randbytes(300_000)
@@ -22,7 +23,7 @@ BYTES = random.Random(1).randbytes(300_000)
 async def stored(root: Path, mode: Protection) -> tuple[Segments, Segment]:
     """Write a segment to as many bricks as it has shards."""
     bricks, _ = make(root, mode.width)
-    segments = Segments(VOLUME, bricks, mode)
+    segments = Segments(VOLUME, bricks, mode, **SEGMENT_HOOKS)
     buffer = new_buffer(len(BYTES))
     buffer[: len(BYTES)] = BYTES
     return segments, await segments.write(SEGMENT, buffer, len(BYTES))

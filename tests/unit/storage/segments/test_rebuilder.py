@@ -17,6 +17,7 @@ from dwd.storage.segments.rebuild_batch import Rebuild
 from dwd.storage.segments.segments import Segments, new_buffer
 from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import VOLUME, FaultyBrick, make
+from tests.unit.fixtures.lone_hooks import SEGMENT_HOOKS
 
 LENGTH = 4 * (2 * BLOCK_BYTES + 640) - 7
 
@@ -26,7 +27,7 @@ async def make_segment(
 ) -> tuple[Segments, dict[int, FaultyBrick], Segment, list[tuple[SegmentId, ShardIndex]]]:
     """Write a segment to six of seven bricks. Also return the list that collects damage reports."""
     bricks, made = make(root, 7)
-    segments = Segments(VOLUME, bricks, Protection(4, 2))
+    segments = Segments(VOLUME, bricks, Protection(4, 2), **SEGMENT_HOOKS)
     reported: list[tuple[SegmentId, ShardIndex]] = []
     segments.on_damage = lambda *shard: reported.append(shard)
     buffer = new_buffer(LENGTH)

@@ -19,6 +19,7 @@ from dwd.storage.segments.rebuild_batch import Rebuild
 from dwd.storage.segments.segments import Segments
 from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import VOLUME, vanished
+from tests.unit.fixtures.lone_hooks import SEGMENT_HOOKS
 from tests.unit.storage.segments.stored_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
 
 
@@ -192,7 +193,7 @@ async def test_any_two_shards_may_be_lost(tmp_path: Path, length: int) -> None:
         for number, brick in segments.bricks.items():
             if number not in lost:
                 remaining.attach(brick, segments.brick_set.records()[number], vanished)
-        degraded = Segments(VOLUME, remaining, FOUR_TWO)
+        degraded = Segments(VOLUME, remaining, FOUR_TWO, **SEGMENT_HOOKS)
         assert await degraded.read(segment, 0, length) == BYTES[:length]
         middle = length // 3
         assert await degraded.read(segment, middle, length // 2) == BYTES[middle : middle + length // 2]
@@ -225,7 +226,7 @@ async def test_damage_is_never_served_and_always_reported(tmp_path: Path, monkey
         assert reported.pop() == (SEGMENT, index)
         made[segment.bricks[index]].close()  # drop the cached header that was read before the damage
         if number % 10 == 0:
-            fresh = Segments(VOLUME, segments.brick_set, FOUR_TWO)  # no cached reconstruction
+            fresh = Segments(VOLUME, segments.brick_set, FOUR_TWO, **SEGMENT_HOOKS)  # no cached reconstruction
             fresh._reader._hedging.threshold_s = 5.0  # prevent hedged reads
             fresh.on_damage = segments.on_damage
             assert await fresh.read(segment, 0, LENGTH) == BYTES

@@ -67,7 +67,7 @@ def test_a_full_ca_rotation_updates_the_files_at_each_step(rotation: RotationSet
     assert issuer.ca == rotation.new.certificate
     rotation.cluster_dir.renew(issuer.issue(ONE, rotation.cluster_dir.new_request()))
     assert files.status(current=True).shows == new
-    assert rotation.cluster_dir.credentials().node == ONE
+    assert rotation.cluster_dir.credentials(run=b"", histories=None).node == ONE
     files.trust_only(rotation.new.certificate)
     final = files.status(current=False)
     assert (final.trusted, final.shows, final.holds, final.current) == ((new,), new, (new,), False)
@@ -103,7 +103,7 @@ def test_an_interrupted_switch_of_the_signing_ca_can_be_resumed(
     rotation.files.trust([rotation.old.certificate, rotation.new.certificate])
     with power_lost_before(change, monkeypatch), pytest.raises(StoreFailed):
         rotation.files.sign_with(rotation.new.certificate)
-    assert rotation.cluster_dir.credentials().node == ONE
+    assert rotation.cluster_dir.credentials(run=b"", histories=None).node == ONE
     issuer = rotation.cluster_dir.issuer(VOLUME, Clock())
     assert issuer.ca == rotation.old.certificate
     assert issuer.ca_key == (rotation.old.key if change == 1 else b"")

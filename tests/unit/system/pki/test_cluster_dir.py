@@ -25,7 +25,7 @@ def first(tmp_path: Path) -> ClusterDirectory:
 
 def test_the_first_node_has_credentials_settings_and_its_address(first: ClusterDirectory) -> None:
     """Only the owner may read the files."""
-    credentials = first.credentials()
+    credentials = first.credentials(run=b"", histories=None)
     assert (credentials.volume, credentials.node) == (VOLUME, ONE)
     assert first.settings() == SETTINGS
     assert first.addresses() == {ONE: "10.0.0.1:7420"}
@@ -47,7 +47,7 @@ def test_a_joining_node_keeps_its_key_across_attempts(first: ClusterDirectory, t
     assert not second.exists
     second.adopt(accepted(first, csr), SETTINGS)
     assert second.exists
-    assert second.credentials().node == TWO
+    assert second.credentials(run=b"", histories=None).node == TWO
     assert second.addresses() == {ONE: "10.0.0.1:7420", TWO: "10.0.0.2:7420"}
     third = ClusterDirectory(tmp_path / "3")
     made = second.issuer(VOLUME, Clock()).issue(NodeId(3), third.joining_request())
@@ -91,7 +91,7 @@ def test_a_crash_during_creation_leaves_no_cluster_directory(tmp_path: Path, mon
             cluster_dir.begin(VOLUME, ONE, SETTINGS, Clock())
     assert not cluster_dir.exists
     cluster_dir.begin(VOLUME, ONE, SETTINGS, Clock())
-    assert cluster_dir.credentials().node == ONE
+    assert cluster_dir.credentials(run=b"", histories=None).node == ONE
 
 
 @pytest.mark.parametrize("name", ["ca.pem", "node.pem", "node.key", "node", "addresses"])
@@ -112,4 +112,4 @@ def test_a_mismatched_certificate_and_key_are_detected(first: ClusterDirectory) 
     """This happens if the directory is assembled from two backups."""
     (first.path / "node.key").write_bytes(certificates.make_key())
     with pytest.raises(CorruptIdentity, match="restore"):
-        first.credentials()
+        first.credentials(run=b"", histories=None)
