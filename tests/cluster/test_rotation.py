@@ -24,6 +24,7 @@ from dwd.wire.peer_messages import Purpose
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.refusals import refused, try_to_join
+from tests.harness.time_limits import HANG_S
 from tests.mount.volume import dwd, environment, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -40,7 +41,7 @@ def try_dial(credentials_dir: Path, target: Machine, number: int) -> DwError | N
     )
 
     async def call() -> None:
-        with trio.fail_after(10):
+        with trio.fail_after(HANG_S):
             (await dial(PeerEndpoint(NodeId(number), target.address), credentials, Purpose.CALLS)).close()
 
     try:

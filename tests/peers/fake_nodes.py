@@ -54,6 +54,7 @@ from dwd.wire.region_messages import (
     SegmentBytes,
     StoreThere,
 )
+from tests.harness.time_limits import HANG_S
 from tests.unit.fixtures.lone_hooks import ANY_HISTORY, ANY_LOGIN, proceed
 
 VOLUME = VolumeId(b"v" * 16)
@@ -147,7 +148,7 @@ class AdminNode:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait until the condition holds."""
-        with trio.fail_after(10):
+        with trio.fail_after(HANG_S):
             while not condition():
                 await self.news.wait()
 
@@ -325,7 +326,7 @@ class Linked:
     links: PeerLinks
     unreachable: list[NodeId]
 
-    async def until(self, condition: Callable[[], bool], within_s: float = 10.0) -> None:
+    async def until(self, condition: Callable[[], bool], within_s: float = HANG_S) -> None:
         """Poll until the condition holds."""
         with trio.fail_after(within_s):
             while not condition():  # noqa: ASYNC110 - links have no event for it

@@ -31,6 +31,7 @@ from dwd.wire.peer_messages import (
     decode_peer_reply,
     encode_peer,
 )
+from tests.harness.time_limits import HANG_S
 from tests.peers.fake_nodes import ONE, SECRET, THREE, TWO, VOLUME, Cluster, Served, failure_of, linking, serving
 
 DAY_NS = 86_400 * 1_000_000_000
@@ -215,7 +216,7 @@ async def test_a_renewed_certificate_is_validated_and_then_used(cluster: Cluster
     credentials.reload()
     assert credentials.ends_ns >= before
     async with serving(cluster, ONE) as served, linking(credentials, {ONE: served.address}) as two:
-        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), 5) == (StateHash(b"hash of 1"), b"")
+        assert await two.links.request(ONE, AskStateHash(LogIndex(1)), HANG_S) == (StateHash(b"hash of 1"), b"")
 
 
 # -- Joining -----------------------------------------------------------------------------------------------------------

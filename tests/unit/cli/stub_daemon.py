@@ -14,6 +14,7 @@ from dwd.system.net.unix_listener import open_listener, peer_of
 from dwd.system.runtime.stall_timeout import StallTimeout
 from dwd.wire.admin.registry import FSCK, STATISTICS, VERSION, FsckRequest, StatisticsRequest, VersionRequest
 from dwd.wire.admin.reports import Finding, FsckReport, StatisticsReport, VersionReport
+from tests.harness.time_limits import HANG_S
 
 TIMEOUT = StallTimeout(lambda: "")
 FINDING = Finding(code="lost-segment", severity="error", subject="segment 5", detail="gone", remedy="restore")
@@ -70,7 +71,7 @@ def daemon(directory: Path, served: tuple[BoundAdminCommand, ...] = SERVED) -> I
 
     thread = threading.Thread(target=trio.run, args=(run,))
     thread.start()
-    assert ready.wait(5)
+    assert ready.wait(HANG_S)
     try:
         yield
     finally:

@@ -31,6 +31,7 @@ from dwd.system.host.wall_clock import BootClock
 from dwd.wire.admin.protocol import failed
 from dwd.wire.peer_messages import PeerDone
 from dwd.wire.region_messages import AcknowledgeFeed, AskRegions, JoinRegion, RegionAccepted
+from tests.harness.time_limits import HANG_S
 from tests.unit.fixtures.fakes import MemorySegments
 from tests.unit.geo.groups import ONE, THREE, TWO, AloneMetadata, group, nothing, put_region, regions_of
 from tests.unit.geo.region_world import TrioClock
@@ -148,7 +149,7 @@ async def test_a_change_is_acknowledged_when_enough_regions_have_it(level: GeoLe
             assert levels._is_replicated(realm, LogIndex(volume.state.index), LogIndex(0)) == (count >= needed)
         volume.do(Acked(region, LogIndex(10**6)))
     if needed:
-        with trio.fail_after(5):
+        with trio.fail_after(HANG_S):
             await levels.reached(done)
 
 

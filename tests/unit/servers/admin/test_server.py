@@ -38,7 +38,7 @@ from dwd.wire.admin.registry import (
     StopRequest,
 )
 from dwd.wire.admin.reports import FsckReport, StatisticsReport
-from tests.harness.time_limits import HANG_S
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.unit.servers.admin.stub_server import SOCKET, connect, running, statistics
 
 
@@ -206,7 +206,7 @@ async def test_a_long_call_is_cancelled_when_its_caller_hangs_up(tmp_path: Path)
         async with connect(tmp_path) as client:
             await client.send(1, encode_call(FSCK, FsckRequest()))
             await client.answers(1)
-        with trio.fail_after(5):
+        with trio.fail_after(time_limit(5)):
             await node.cancelled.wait()
         await trio.testing.wait_all_tasks_blocked()
         assert [record.outcome for record in node.audit] == ["hung-up"]

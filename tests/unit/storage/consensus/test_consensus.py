@@ -21,6 +21,7 @@ from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.consensus.replicas import NOBODY
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import FileWal, open_wal
+from tests.harness.time_limits import time_limit
 from tests.unit.fixtures.lone_hooks import CONSENSUS_HOOKS
 from tests.unit.fixtures.storage_node import until
 
@@ -93,7 +94,7 @@ def test_a_deferred_callback_runs_once_after_the_batch(consensus: Consensus) -> 
 async def test_a_barrier_returns_after_a_sync_by_another_caller(consensus: Consensus, wal: FileWal) -> None:
     """A store flush or a new log file also syncs, so waiters must wake although nothing is left to sync."""
     _submit(consensus, Command(2, OpenEpoch()))
-    with trio.fail_after(5):
+    with trio.fail_after(time_limit(5)):
         async with trio.open_nursery() as nursery:
             returned = trio.Event()
 
@@ -128,7 +129,7 @@ async def test_clients_wait_while_the_store_is_behind(consensus: Consensus, stor
     store.put(b"large", bytes(65 << 20))
     _submit(consensus, Command(2, OpenEpoch()))
     assert consensus.is_behind
-    with trio.fail_after(10):
+    with trio.fail_after(time_limit(10)):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(consensus.run)
             await consensus.catch_up()
@@ -148,7 +149,7 @@ async def test_a_full_disk_before_the_background_tasks_run_is_fatal(
     with pytest.raises(NoSpace):
         _submit(consensus, Command(2, OpenEpoch()))
     assert _submit(consensus, Command(3, OpenEpoch())) == []
-    with trio.fail_after(10), pytest.RaisesGroup(NoSpace, flatten_subgroups=True):
+    with trio.fail_after(time_limit(10)), pytest.RaisesGroup(NoSpace, flatten_subgroups=True):
         await consensus.run()
 
 
