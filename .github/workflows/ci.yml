@@ -3,6 +3,7 @@ name: CI
 on:
   push:
   pull_request:
+  workflow_dispatch:
   schedule:
     - cron: "17 3 * * *"
 
@@ -50,3 +51,63 @@ jobs:
         env:
           ADVISORIES: ${{ vars.DWFS_ADVISORIES || 'https://osv-vulnerabilities.storage.googleapis.com/PyPI/all.zip' }}
         run: ${{ matrix.command }}
+
+  long:
+    name: long tests of ${{ matrix.area }}
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: debian:12
+      options: --privileged --init --shm-size 8g --volume /dev/fuse:/dev/fuse --volume /mnt/scratch:/scratch
+    strategy:
+      fail-fast: false
+      matrix:
+        area:
+          - architecture
+          - browser
+          - catalog
+          - cluster
+          - containers
+          - contract
+          - csi
+          - encryption
+          - external
+          - gateway
+          - harness
+          - integration
+          - lease_simulation
+          - monitoring
+          - mount
+          - packaging
+          - partitions
+          - peers
+          - power_cuts
+          - properties
+          - qualification
+          - recovery
+          - regions
+          - security
+          - sharing
+          - simulation
+          - unit
+    steps:
+      - name: Install what the checkout and the tests assume
+        run: |
+          apt-get update -qq
+          apt-get install -qq -y --no-install-recommends ca-certificates git bzip2 curl procps psmisc
+          git config --system --add safe.directory '*'
+          chmod 1777 /scratch
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Run the long tests
+        env:
+          DWFS_TEST_NO_SKIPS: "1"
+          TMPDIR: /scratch # on ext4, unlike the container's own files
+        run: scripts/test --long -ra ${{ matrix.area }}

@@ -23,9 +23,17 @@ def test_every_page_is_searchable_and_the_site_needs_no_other_host(tmp_path):
 
 def test_the_workflow_runs_each_check_on_changes_and_daily():
     workflow = yaml.safe_load(WORKFLOW.read_text())
-    assert workflow[True].keys() == {"push", "pull_request", "schedule"}  # YAML reads the key `on` as true
+    assert workflow[True].keys() == {"push", "pull_request", "schedule", "workflow_dispatch"}  # YAML reads `on` as true
     commands = [job["command"].split()[-1] for job in workflow["jobs"]["check"]["strategy"]["matrix"]["include"]]
     assert commands == [".ci/run", "scripts/audit_deployment", "scripts/scan_dependencies"]
+
+
+def test_the_workflow_runs_the_long_tests_of_every_area_daily():
+    job = yaml.safe_load(WORKFLOW.read_text())["jobs"]["long"]
+    areas = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/**/test_*.py")}
+    assert set(job["strategy"]["matrix"]["area"]) == areas
+    assert "github.event_name == 'schedule'" in job["if"]
+    assert job["steps"][-1]["run"] == "scripts/test --long -ra ${{ matrix.area }}"
 
 
 @pytest.mark.long

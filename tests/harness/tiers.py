@@ -6,12 +6,12 @@ import pytest
 
 from tests.harness.sizes import LONG
 
-_DETERMINISTIC_AREAS: Final = frozenset({"architecture", "lease_simulation", "properties", "simulation", "unit"})
+DETERMINISTIC_AREAS: Final = frozenset({"architecture", "lease_simulation", "properties", "simulation", "unit"})
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark a test as `deterministic` if it needs neither a daemon nor a mount, and otherwise as `system`."""
-    is_in_area = not _DETERMINISTIC_AREAS.isdisjoint(item.nodeid.split("/")[1:2])
+    is_in_area = not DETERMINISTIC_AREAS.isdisjoint(item.nodeid.split("/")[1:2])
     item.add_marker("deterministic" if is_in_area and not item.get_closest_marker("mount") else "system")
 
 
