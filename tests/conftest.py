@@ -31,7 +31,9 @@ pytest_plugins = [
     "tests.harness.tiers",
 ]
 
-hypothesis.settings.register_profile("same", derandomize=True, deadline=None, database=None)
+hypothesis.settings.register_profile(
+    "same", derandomize=True, deadline=None, database=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
 hypothesis.settings.load_profile("same")
 
 # Set here so that benchmarks and fault scripts, which share the fixtures, keep the real timers.

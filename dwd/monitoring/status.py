@@ -101,6 +101,17 @@ class NodeFacts:
     unmet: str  # describes any other setting that the volume does not meet
 
 
+@attrs.frozen
+class PendingWork:
+    """The background work that one replica of a group knows of. All counts are zero once it has recovered."""
+
+    elections: int  # 1 while no leader is known
+    replay: int  # log entries that are not yet applied
+    bricks: int  # bricks that are offline
+    repairs: int  # 1 while this replica is the leader and has data to check or repair
+    sweeps: int  # bricks that may hold unreferenced shards
+
+
 @attrs.define
 class StatusService:
     """The source of status information, with read access to every service."""
@@ -343,6 +354,16 @@ class StatusService:
         few = sum(1 for _ in self.store.range(*keys.table(letter), _FEW_ROWS))
         return few if few < _FEW_ROWS else max(few, self.store.count_durable(*keys.table(letter), _COUNT_ROWS_MAX))
 
+    def _pending_work(self) -> PendingWork:
+        log = self.consensus.statistics()
+        return PendingWork(
+            elections=int(not log.leader),
+            replay=max(log.last - log.applied, int(bool(log.recovering))),
+            bricks=sum(brick not in self.segments.bricks for brick in self.segments.brick_set.watched()),
+            repairs=int(self.consensus.leads and self.healer.has_pending_work()),
+            sweeps=self.garbage.pending_sweeps(),
+        )
+
     def statistics(self, component: str) -> StatisticsReport:
         """Return the counters of one component, or of all, keyed as component.name."""
         parts: dict[str, attrs.AttrsInstance] = {
@@ -351,6 +372,7 @@ class StatusService:
             "segments": self.segments.counters,
             "space": self.space.space(),
             "defragmentation": self.defragmentation(),
+            "pending": self._pending_work(),
         }
         values: dict[str, int | float] = {
             "leases.held": len(leases.table(self.metadata.state).by_id),

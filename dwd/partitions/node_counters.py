@@ -24,6 +24,7 @@ _ADDITIVE: Final = (
     "leases.",
     "orphans.",
     "garbage.",
+    "pending.",
     "process.",
     "repacker.",
     "log.records",
@@ -39,6 +40,7 @@ class NodeCounters:
     _fan_out: FanOut
     _segments: SegmentStatistics
     _latest: dict[int, Counters] = attrs.field(factory=dict, init=False)
+    _silent: set[int] = attrs.field(factory=set, init=False)  # the groups whose last reading failed
     _reading: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     async def run(self) -> None:
@@ -57,6 +59,7 @@ class NodeCounters:
         async with self._reading:
             own = [group for group, placement in groups.running().items() if groups.node in placement.running]
             self._latest = {group: counters for group, counters in self._latest.items() if group in own}
+            self._silent &= set(own)
             return any((await map_concurrently(own, self._read)).values())
 
     async def _read(self, group: int) -> bool:
@@ -66,7 +69,9 @@ class NodeCounters:
                 now = await groups.request(group, groups.node, ReadCounters(), Counters)
         except (DwError, trio.TooSlowError) as failure:  # health reports the replica; the next reading catches up
             _log.debug("cannot read the counters of group %d: %r", group, failure)
+            self._silent.add(group)
             return False
+        self._silent.discard(group)
         known, self._latest[group] = self._latest.get(group), now
         before = known.values if known is not None and known.pid == now.pid else {}
         names = attrs.fields_dict(SegmentStatistics)
@@ -78,6 +83,7 @@ class NodeCounters:
     def added_to(self, own: dict[str, int | float]) -> dict[str, int | float]:
         """Return the daemon's statistics with those of the running group processes, where a sum has a meaning."""
         parts = [counters.values for counters in self._latest.values()]
+        parts.append({"pending.replay": len(self._silent)})  # their processes are starting
         return {
             name: value + sum(part.get(name, 0) for part in parts if name.startswith(_ADDITIVE))
             for name, value in own.items()

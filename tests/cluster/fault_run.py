@@ -28,6 +28,7 @@ from tests.cluster.machines import Cluster
 from tests.cluster.networks import Networks, can_make_networks
 from tests.cluster.own_clock import set_clock
 from tests.cluster.replicas import first_difference, read_replica, wait_for_quiet
+from tests.harness.idleness import wait_until_idle
 
 NODES: Final = 5
 MOUNTED: Final = (1, 2, 3)
@@ -145,13 +146,9 @@ class FaultRun:
         A node whose request got no reply may have left a shard that only a leader may remove. A new leader sweeps at
         once, and otherwise the sweep runs within an hour. Uncertain shards are rechecked every minute.
         """
-        try:
-            self.cluster.wait_for_clean_fsck(_HEALED_S_MAX)
-        except AssertionError as failure:
-            self.log(f"transferring leadership to trigger a sweep: {failure}")
-            leader = self.cluster.leader()
-            (leader or self.cluster.machines[0]).request("node transfer")
-            self.cluster.wait_for_clean_fsck(_SWEPT_S_MAX)
+        wait_until_idle(*self.cluster.machines, seconds=_HEALED_S_MAX + _SWEPT_S_MAX)
+        (self.cluster.leader() or self.cluster.machines[0]).request("node transfer")
+        self.cluster.wait_for_clean_fsck()
 
     def _check_replicas(self, summary: Summary) -> None:
         if not wait_for_quiet(self.cluster):

@@ -29,8 +29,10 @@ from dwd.wire.admin.registry import STATISTICS, STOP, StatisticsRequest, StopReq
 from tests.cluster.disks import SmallDisk
 from tests.cluster.networks import Networks
 from tests.cluster.own_clock import set_clock
+from tests.harness.idleness import wait_until_idle
 from tests.harness.ports import free_port
 from tests.harness.scheduling import NO_CLUSTER_VARIABLE
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.mount.volume import (
     dwd,
     environment,
@@ -46,10 +48,8 @@ from tests.mount.volume import (
 _ERROR_LINE: Final = re.compile(r"\b(?:ERROR|CRITICAL)\b|^Traceback|^\s+\| *Traceback|Exception ignored")
 _MNT_DETACH: Final = 2
 _POLL_S: Final = 0.05
-_FSCK_EVERY_S: Final = 0.3  # each run starts a process and scans the whole volume
 _BRICKS: Final = 2  # per node
 _STOP_S_MAX: Final = 60.0
-_SWEPT_S_MAX: Final = 140.0  # for a killed leader's unfinished writes: a minute until the sweep, plus a minute of grace
 _ADMIN_TIMEOUT_S: Final = 2  # for a reply on the daemon's admin socket
 
 
@@ -69,9 +69,6 @@ class Machine:
     daemon: subprocess.Popen[bytes] | None = None
     mount_pid: int | None = None
     killed_pids: list[int] = attrs.field(factory=list)
-
-    def __attrs_post_init__(self) -> None:
-        assert not os.environ.get(NO_CLUSTER_VARIABLE), "this test needs a cluster fixture or the marker `cluster`"
 
     @property
     def data(self) -> Path:
@@ -169,9 +166,9 @@ class Machine:
         self.killed_pids.append(pid)
         os.kill(pid, signal.SIGKILL)
         if self.daemon is not None and self.daemon.pid == pid:
-            self.daemon.wait(10)
+            self.daemon.wait(HANG_S)
         else:
-            wait_until_ended(pid, 10)
+            wait_until_ended(pid)
 
     @property
     def pid(self) -> int:
@@ -222,7 +219,7 @@ class Machine:
         """Unmount the volume, and wait for the mount process to exit."""
         if self.mount_pid is not None:
             umount(self.path)
-            wait_until_ended(self.mount_pid, 10)
+            wait_until_ended(self.mount_pid, time_limit(10))
             self.mount_pid = None
 
     def stop(self) -> None:
@@ -237,7 +234,7 @@ class Machine:
                 self.daemon.wait(30)
             if self.daemon.poll() is None:
                 self.daemon.kill()
-                self.daemon.wait(10)
+                self.daemon.wait(HANG_S)
                 raise AssertionError(f"{self.name}: its daemon did not exit")
         if self.is_listening:
             self.kill()
@@ -261,6 +258,7 @@ class Cluster:
 
     def machine(self) -> Machine:
         """Add a machine that has not been initialized or joined yet."""
+        assert not os.environ.get(NO_CLUSTER_VARIABLE), "this test needs a cluster fixture or the marker `cluster`"
         machine = Machine(self.root, f"n{len(self.machines) + 1}", free_port(), module=self.module)
         if self.networks is not None:
             machine.network, machine.host = self.networks.add()
@@ -309,27 +307,13 @@ class Cluster:
         report = (via or self.machines[0]).request("node ls")
         return None if not report["leader"] else self.machines[report["leader"] - 1]
 
-    def wait_for_clean_fsck(self, seconds: float = 60.0, *, wait_for_sweep: bool = True) -> None:
-        """Wait until fsck on the leader has no findings. Without `wait_for_sweep`, unreferenced shards may remain."""
-        report: dict[str, Any] = {}
-
-        def findings() -> int:
-            time.sleep(_FSCK_EVERY_S)
-            leader = next(filter(None, map(self.leader, self.machines)), None)
-            if leader is not None:
-                report.update(leader.request("fsck", check=False))
-            found: int = report.get("findings_total", 1)
-            return found
-
-        def unreferenced_shards() -> int:
-            return sum(finding["code"] == "stray-shard" for finding in report.get("findings", ()))
-
-        try:
-            wait_until(lambda: findings() == unreferenced_shards(), "fsck finds only unreferenced shards", seconds)
-            if wait_for_sweep and unreferenced_shards():
-                wait_until(lambda: findings() == 0, "fsck finds nothing", _SWEPT_S_MAX)
-        except AssertionError as error:
-            raise AssertionError(f"{error}: {report}") from None
+    def wait_for_clean_fsck(self, *, wait_for_sweep: bool = True) -> None:
+        """Wait for the background work, and check the volume. Without `wait_for_sweep`, stray shards may remain."""
+        running = [machine for machine in self.machines if machine.is_listening and not machine.witness]
+        wait_until_idle(*running, ignored=() if wait_for_sweep else ("sweeps",))
+        report = (self.leader(running[0]) or running[0]).request("fsck", check=False)
+        strays = sum(finding["code"] == "stray-shard" for finding in report.get("findings", ()))
+        assert report.get("findings_total") == (0 if wait_for_sweep else strays), report
 
     def end(self) -> list[str]:
         """Unmount and stop all nodes, and return any problems."""

@@ -12,6 +12,7 @@ from dwd.system.net.join_client import request_renewal
 from dwd.system.pki import certificates
 from dwd.wire.peer_messages import RenewExpired
 from tests.cluster.machines import Cluster, Machine
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import wait_until
 
 pytestmark = pytest.mark.slow
@@ -32,7 +33,9 @@ def test_an_expired_expiring_or_future_certificate_is_renewed(clusters: Callable
         _issue(machine, first, time.time_ns() - age_days * _DAY_NS)
         machine.serve()
         _wait_until_renewed(machine)
-        wait_until(lambda: all(node["connected"] for node in cluster.members()), "all nodes are connected", 30)
+        wait_until(
+            lambda: all(node["connected"] for node in cluster.members()), "all nodes are connected", time_limit(30)
+        )
 
 
 @pytest.mark.long
@@ -74,4 +77,4 @@ def _wait_until_renewed(machine: Machine) -> None:
         ends_ns = certificates.certified_pem((machine.data / "cluster/node.pem").read_bytes()).ends_ns
         return round((ends_ns - time.time_ns()) / _DAY_NS)
 
-    wait_until(lambda: days_left() == certificates.NODE_DAYS, f"{machine.name} has a new certificate", 20)
+    wait_until(lambda: days_left() == certificates.NODE_DAYS, f"{machine.name} has a new certificate", time_limit(20))

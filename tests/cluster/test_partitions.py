@@ -88,7 +88,7 @@ def test_the_majority_continues_while_the_leader_is_partitioned(namespaced_clust
     took = timed((others[0].path / "after").touch)
     time.sleep(size(2, 6))
     networks.repair(number)
-    wait_until((leader.path / "after").exists, "the old leader sees the new file", 30)
+    wait_until((leader.path / "after").exists, "the old leader sees the new file", time_limit(30))
     time.sleep(size(1, 4))
     for writer in writers:
         writer.stop()

@@ -303,7 +303,9 @@ def test_a_mount_moves_to_another_node_and_loses_nothing(three_nodes: Cluster, m
         check_history(writer, other)
     wait_until(lambda: not is_locked(other / "locked"), "the lock is released")
     wait_until(
-        lambda: not any(machine.values()["orphans.waiting"] for machine in nodes), "the unlinked file is deleted", 30
+        lambda: not any(machine.values()["orphans.waiting"] for machine in nodes),
+        "the unlinked file is deleted",
+        time_limit(30),
     )
     dwfs("umount", remote.path)
 

@@ -24,7 +24,7 @@ from dwd.wire.peer_messages import Purpose
 from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.refusals import refused, try_to_join
-from tests.harness.time_limits import HANG_S
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.mount.volume import dwd, environment, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -138,7 +138,9 @@ def rotation_status(via: Machine) -> tuple[str, list[str]]:
 
 def wait_until_blocked_at(stage: str, slow: Machine, via: Machine) -> None:
     """Wait until the leader reports that a stage waits only for the node `slow`."""
-    wait_until(lambda: rotation_status(via) == (stage, [slow.name]), f"at stage {stage} {slow.name} is awaited", 30)
+    wait_until(
+        lambda: rotation_status(via) == (stage, [slow.name]), f"at stage {stage} {slow.name} is awaited", time_limit(30)
+    )
 
 
 @pytest.mark.long

@@ -163,7 +163,7 @@ def test_the_leader_can_be_drained_undrained_and_removed(clusters: Callable[[], 
     for number, content in enumerate(contents):
         (path / str(number)).write_bytes(content)
     assert other.request("node drain", leaving.name)["standing"] == "draining"
-    wait_until(lambda: cluster.leader(other) not in {leaving, None}, "another node is the leader", 30)
+    wait_until(lambda: cluster.leader(other) not in {leaving, None}, "another node is the leader", time_limit(30))
     assert other.request("node undrain", leaving.name)["standing"] == "active"
     wait_until(
         lambda: all(node["connected"] for node in cluster.members(other)), "the new leader is connected to all nodes"

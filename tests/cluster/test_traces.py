@@ -34,7 +34,9 @@ def start_two_nodes(cluster: Cluster, collector: Collector) -> tuple[Machine, Ma
     cluster.wait_for_voters(2)
     wanted = ["online"] * (len(machine.bricks) + len(second.bricks))
     wait_until(
-        lambda: [row["state"] for row in machine.request("brick ls")["bricks"]] == wanted, "each sees all bricks", 30
+        lambda: [row["state"] for row in machine.request("brick ls")["bricks"]] == wanted,
+        "each sees all bricks",
+        time_limit(30),
     )
     return machine, second
 

@@ -29,6 +29,7 @@ from tests.external.databases import (
 from tests.harness.external import keys_below, new_prefix
 from tests.harness.ports import free_port
 from tests.harness.postgres import PASSWORD, query
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import dwfs, is_alive, wait_until
 
 __all__ = ["database", "options", "postgres"]
@@ -84,7 +85,7 @@ def test_a_standby_has_every_synced_byte_after_the_owner_and_its_disk_are_lost(o
         first.kill_daemon()
         kill_mount(first)
     shutil.rmtree(first.data)
-    wait_until(lambda: serves(second), "the standby serves", 40)
+    wait_until(lambda: serves(second), "the standby serves", time_limit(40))
     assert second.daemon() == standby
     assert second.request("audit verify", check=False)["logs"][0]["state"] == "missing"
     second.request("audit acknowledge", audited["log"], "--reason", "the disk was lost")

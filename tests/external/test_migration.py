@@ -11,6 +11,7 @@ from dwd.model.buckets import parse_s3_url
 from dwd.system.net.s3 import S3Bucket
 from tests.external.migrations import assert_clean, load, modes, on_disks, shards, verify, write
 from tests.harness.external import keys_below, new_prefix
+from tests.harness.idleness import wait_until_idle
 from tests.mount.volume import durably, dwd, run, wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -36,7 +37,8 @@ def kill_midway(volume, to):
 
 
 def wait_for_clean_fsck(volume):
-    wait_until(lambda: volume.request("fsck", check=False)["findings_total"] == 0, "fsck finds nothing", 20)
+    wait_until_idle(volume)
+    volume.assert_fsck_clean()
 
 
 def verify_remounted(volume, digests, in_snapshot):
@@ -132,6 +134,7 @@ def test_a_bucket_volume_refuses_disk_commands_and_a_drain_can_be_canceled(url, 
     wait_for_clean_fsck(volume)
 
 
+@pytest.mark.long
 def test_an_unreadable_segment_is_reported_and_blocks_nothing(url, volumes):
     volume, digests = volumes(), {}
     root = volume.mount("--bricks", "1", "--protection", "None")
@@ -149,6 +152,7 @@ def test_an_unreadable_segment_is_reported_and_blocks_nothing(url, volumes):
     verify(root, digests)
 
 
+@pytest.mark.long
 def test_no_disk_is_used_during_an_outage(url, volumes):
     volume, digests = volumes(), {}
     volume.announce("1001|bucket")
@@ -177,6 +181,7 @@ def test_no_disk_is_used_during_an_outage(url, volumes):
     verify(root, digests)
 
 
+@pytest.mark.long
 def test_an_unusable_prefix_is_refused(url, volumes):
     volume, other = volumes(), volumes()
     volume.mount()

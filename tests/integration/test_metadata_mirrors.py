@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.harness.sizes import sampled
+from tests.harness.time_limits import time_limit
 from tests.integration.conftest import MakeDaemon
 from tests.integration.daemon import Daemon, dwd, flip, wait_until
 
@@ -88,7 +89,7 @@ def test_a_lost_data_directory_is_restored_from_a_mirror(mirrored: Daemon, gone:
     mirrored.start()
     assert_files_intact(mirrored, 20)
     assert "restored from the mirror on brick 2" in mirrored.log()
-    wait_until(lambda: mirrors_added(mirrored) >= 5, 30)
+    wait_until(lambda: mirrors_added(mirrored) >= 5, time_limit(30))
     mirrored.assert_fsck_clean()
     fill(mirrored, 5, b"g")
     mirrored.restart()

@@ -97,7 +97,7 @@ def test_the_overview_matches_status(daemon: Daemon) -> None:
     def top() -> dict[str, object]:
         return dict(json.loads(dwd("top", "--data", daemon.data, "--json").out))
 
-    wait_until(lambda: any(top()["samples"]["read"]), 20)  # type: ignore[index]
+    wait_until(lambda: any(top()["samples"]["read"]), time_limit(20))  # type: ignore[index]
     found, status = top(), json.loads(dwd("status", "--data", daemon.data, "--json").out)
     for name in ("state", "volume", "protection", "mounts"):
         assert found[name] == status[name], name

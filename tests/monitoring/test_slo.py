@@ -10,6 +10,7 @@ import pytest
 
 from dwd.monitoring.slo.core.samples import PROBE_S
 from tests.cluster.conftest import clusters  # noqa: F401 - a fixture
+from tests.harness.time_limits import time_limit
 from tests.harness.versions import create_baseline_volume
 from tests.mount.conftest import volumes  # noqa: F401 - a fixture
 from tests.mount.volume import durably, dwd, wait_until, wait_until_ended
@@ -37,7 +38,7 @@ def test_an_outage_is_detected_and_appears_in_alerts_and_reports(volumes, tmp_pa
     durably(top / "file")
     for number in range(100):
         assert not (top / f"missing{number}").exists()
-    wait_until(lambda: status(volume)["requests"] >= 100, "the requests are counted", 20)
+    wait_until(lambda: status(volume)["requests"] >= 100, "the requests are counted", time_limit(20))
     volume.unmount()
     before = status(volume)
     assert (before["failed_requests"], before["alerts"], before["tier"]) == (0, False, "individual")

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import attrs
 
-from tests.mount.volume import Volume, wait_until
+from tests.harness.idleness import wait_until_idle
+from tests.mount.volume import Volume
 
 BRICKS: Final = 6
 _BLOCK: Final = 1 << 16
@@ -118,18 +119,9 @@ def shard_files(volume: Volume) -> list[Path]:
     return sorted(path for path in (volume.data / "bricks").glob("*/shards/*/*") if path.is_file())
 
 
-def wait_until_protected(volume: Volume, seconds: float = 40) -> dict[str, Any]:
-    """Wait until the volume is serving and fully protected, and return its status."""
-    status: dict[str, Any] = {}
-
-    def is_protected() -> bool:
-        status.update(volume.request("status"))
-        return bool(status["state"] == "serving" and status["healing"]["state"] == "whole")
-
-    try:
-        wait_until(is_protected, "the volume is fully protected", seconds)
-    except AssertionError as error:
-        raise AssertionError(
-            f"{error}: {status['problems']} {status['healing']} {volume.request('heal status')}"
-        ) from None
+def wait_until_protected(volume: Volume) -> dict[str, Any]:
+    """Wait for the repair, assert that the volume is serving and fully protected, and return its status."""
+    wait_until_idle(volume, ignored=("sweeps",))
+    status = volume.request("status")
+    assert (status["state"], status["healing"]["state"]) == ("serving", "whole"), status
     return status

@@ -19,6 +19,7 @@ from typing import Any, Final
 import pytest
 
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.bricks import digest, mismatched_files
 from tests.mount.volume import ROOT, Volume, environment, wait_until
 
@@ -66,7 +67,7 @@ def faulty_volume(
         "fault",
     ]
     processes.append(subprocess.Popen(command, cwd=volume.root, env=environment()))
-    wait_until(lambda: os.path.ismount(volume.root / "disk"), "the disk is mounted", 20)
+    wait_until(lambda: os.path.ismount(volume.root / "disk"), "the disk is mounted", time_limit(20))
     volume.devices.append(volume.root / "disk")
     bricks = [volume.root / f"brick{number}" for number in range(1, BAD)] + [volume.root / "disk" / "brick"]
     brick_options = [argument for brick in bricks for argument in ("--brick", str(brick))]
@@ -83,7 +84,7 @@ def faulty_volume(
             *options,
         ]
         processes.append(subprocess.Popen(command, cwd=ROOT, env=environment(), stdout=log, stderr=log))
-    wait_until(volume.find_daemon, "the daemon serves", 40)
+    wait_until(volume.find_daemon, "the daemon serves", time_limit(40))
     volume.mount()
     return volume, fault
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount.bricks import BRICKS, Load, brick, destroy_brick, make_files, mismatched_files, wait_until_protected
 from tests.mount.volume import Volume, durably, dwd, wait_until
 
@@ -39,7 +40,7 @@ def test_any_pair_of_bricks_can_be_lost_under_load(volume: Volume) -> None:
             wait_until(load.has_progressed(before), "the load makes progress", 60)
             assert not load.problems, (pair, load.problems)
             assert mismatched_files(files) == [], pair
-            wait_until(lambda: volume.request("status")["state"] == "degraded", "the loss is noticed", 20)
+            wait_until(lambda: volume.request("status")["state"] == "degraded", "the loss is noticed", time_limit(20))
             for number in pair:
                 _replace(volume, number, generation)
             wait_until_protected(volume)

@@ -19,6 +19,7 @@ from typing import Final
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount import daemon_faults
 from tests.mount.daemon_faults import DaemonFault, can_limit_memory
 from tests.mount.probe_assertions import KILLED_S_MAX, SLACK_S, assert_probes_finish
@@ -104,7 +105,7 @@ def test_no_call_hangs_during_a_fault_and_the_mount_recovers(
     timeouts = 5 if allowed >= _SUCCEEDS else 1  # each time that the daemon resumes replying, the timeout starts again
     with fault(shared_volume):
         assert_probes_finish(case, probes, allowed, timeouts * _TIMEOUT_S)
-    wait_until(lambda: _works(shared_volume), "it works again", 20)
+    wait_until(lambda: _works(shared_volume), "it works again", time_limit(20))
     assert damaged_probe_files(probes) == []
     assert shared_volume.request("status")["mounts"][0]["pid"] == shared_volume.pid, "it is the same mount"
 
@@ -144,7 +145,7 @@ def disk(volumes: Callable[[], Volume]) -> Iterator[tuple[Volume, Path]]:
         "fault",
     ]
     with subprocess.Popen(argv, cwd=volume.root, env=environment()) as bad:
-        wait_until((volume.root / "disk").is_mount, "the disk is mounted", 20)
+        wait_until((volume.root / "disk").is_mount, "the disk is mounted", time_limit(20))
         volume.devices.append(volume.root / "disk")
         bricks = [
             argument for number in range(6) for argument in ("--brick", str(volume.root / "disk" / f"brick{number}"))

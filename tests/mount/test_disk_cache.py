@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from dwd.model.units import MIB
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import Volume, wait_until
 
 pytestmark = pytest.mark.mount
@@ -50,7 +51,7 @@ def _make_cached_file(volume: Volume, name: str, mount: int = 0) -> tuple[Path, 
     content, path = os.urandom(_LENGTH), volume.mounts[mount].path / name
     (volume.mounts[1].path / name).write_bytes(content)
 
-    wait_until(partial(_is_cache_hit, volume, path, content), "the file is in the disk cache", 20)
+    wait_until(partial(_is_cache_hit, volume, path, content), "the file is in the disk cache", time_limit(20))
     assert content[:16] not in _cache_file(volume, mount).read_bytes()
     return path, content
 
@@ -76,10 +77,10 @@ def test_a_repeated_read_is_served_from_the_disk_cache(cached: Volume) -> None:
     """Each mount has its own cache file, which no other user can open."""
     for mount in (0, 1):
         path, content = _make_cached_file(cached, f"again{mount}", mount)
-        wait_until(partial(_is_cache_hit, cached, path, content), "it is a hit", 20)
+        wait_until(partial(_is_cache_hit, cached, path, content), "it is a hit", time_limit(20))
         assert stat.S_IMODE(_cache_file(cached, mount).stat().st_mode) == 0o600
     assert stat.S_IMODE((cached.root / "cache").stat().st_mode) == 0o700
-    wait_until(lambda: _disk_hits(cached) > 0, "the metrics count the hits", 20)
+    wait_until(lambda: _disk_hits(cached) > 0, "the metrics count the hits", time_limit(20))
 
 
 def test_a_write_by_another_mount_invalidates_the_cache(cached: Volume) -> None:
@@ -100,7 +101,7 @@ def test_a_corrupt_cache_entry_is_a_miss_and_is_cached_again(cached: Volume, dam
         raw[at] ^= 1
     _cache_file(cached).write_bytes(raw if damage == "flipped" else b"")
     assert not _is_cache_hit(cached, path, content)
-    wait_until(partial(_is_cache_hit, cached, path, content), "it is a hit again", 20)
+    wait_until(partial(_is_cache_hit, cached, path, content), "it is a hit again", time_limit(20))
 
 
 def test_the_cache_evicts_the_oldest_data_to_stay_within_its_size(cached: Volume) -> None:
@@ -112,4 +113,4 @@ def test_the_cache_evicts_the_oldest_data_to_stay_within_its_size(cached: Volume
 
 def test_caching_continues_after_the_cache_directory_is_deleted(cached: Volume) -> None:
     shutil.rmtree(cached.root / "cache")
-    wait_until(partial(_is_cache_hit, cached, *_make_cached_file(cached, "deleted")), "it is a hit", 20)
+    wait_until(partial(_is_cache_hit, cached, *_make_cached_file(cached, "deleted")), "it is a hit", time_limit(20))

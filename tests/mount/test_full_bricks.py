@@ -5,10 +5,12 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.idleness import wait_until_idle
 from tests.mount.bricks import BRICKS, make_files, mismatched_files
 from tests.mount.volume import Volume, run, wait_until
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.mount,
     pytest.mark.slow,
     pytest.mark.skipif(os.getuid() != 0, reason="mounting a tmpfs requires root"),
@@ -45,7 +47,7 @@ def test_a_full_volume_heals_and_can_be_emptied(small: Volume) -> None:
             path.unlink()
     assert any(not path.exists() for path in shards)
     small.request("scrub start", "--wait", check=False)
-    wait_until(lambda: small.request("status")["healing"]["state"] == "whole", "all shards are back", 40)
+    wait_until_idle(small)
     # Some bricks fill slightly before the others. That is the only problem that status may report.
     assert all("bricks are full" in problem for problem in small.request("status")["problems"])
     assert sum(path.exists() for path in shards) == len(shards)

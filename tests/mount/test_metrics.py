@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount.bricks import brick, destroy_brick
 from tests.mount.volume import Volume, wait_until
 
@@ -50,4 +51,4 @@ def test_counters_increase_when_their_events_occur(volumes: Callable[[], Volume]
         )
         return [name for name in expected if now[name] <= before[name]]
 
-    wait_until(lambda: not unchanged(), "every counter has increased", 20)
+    wait_until(lambda: not unchanged(), "every counter has increased", time_limit(20))

@@ -314,6 +314,6 @@ def test_umount_names_a_process_that_holds_the_mount_in_another_namespace(volume
         holder.kill()
         holder.wait()
     (mount,) = volume.mounts
-    wait_until_ended(mount.pid, 20)
+    wait_until_ended(mount.pid, time_limit(20))
     volume.mounts.remove(mount)
     assert (volume.mount() / "file").read_bytes() == b"content"

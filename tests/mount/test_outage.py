@@ -81,7 +81,7 @@ def test_calls_fail_with_eio_within_the_timeout_and_the_mount_recovers(outage: s
             with ThreadPoolExecutor(len(actions)) as pool:
                 assert list(pool.map(_outcome, actions)) == [("EIO", True)] * len(actions)
             assert _outcome((path / "folder" / "new").mkdir) == ("EIO", True)
-        wait_until(lambda: _works(path), "it works again", 20)
+        wait_until(lambda: _works(path), "it works again", time_limit(20))
         os.fsync(dirty.fileno())
         assert stored.read() == content
     assert (path / "dirty").read_bytes() == b"written while nobody listened"

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.harness.sizes import size
+from tests.harness.time_limits import time_limit
 from tests.mount import crash_load
 from tests.mount.crash_load import Board
 from tests.mount.crash_workers import Load
@@ -43,7 +44,7 @@ class PoweredVolume:
         arguments = [f"left{self._boots}", "disk", f"left{self._boots + 1}", *self._disk_arguments]
         command = [sys.executable, "-m", "tests.power_cuts.volatile_disk", *arguments]
         process = subprocess.Popen(command, cwd=self.volume.root, env=environment())
-        wait_until(lambda: os.path.ismount(self.disk), "the disk is mounted", 20)
+        wait_until(lambda: os.path.ismount(self.disk), "the disk is mounted", time_limit(20))
         return process
 
     def cut(self) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount.bricks import destroy_brick
 from tests.mount.volume import Mount, Volume, dwd, dwfs, wait_until
 
@@ -29,7 +30,7 @@ def test_mount_warns_about_a_missing_brick(volumes: Callable[[], Volume]) -> Non
     volume.unmount()
     directory = volume.data / "bricks" / "4"
     destroy_brick(directory)
-    wait_until(lambda: volume.request("status")["state"] == "degraded", "the loss is noticed", 20)
+    wait_until(lambda: volume.request("status")["state"] == "degraded", "the loss is noticed", time_limit(20))
     out, err = _mount(volume)
     assert out == ""
     brick, mode = err.splitlines()

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount.daemon_faults import paused
 from tests.mount.leases import stopped
 from tests.mount.volume import NOBODY, ROOT, Volume, durably, dwfs, environment, run, wait_until
@@ -53,7 +54,11 @@ def test_a_stopped_daemon_or_mount_is_named_as_the_cause(volume: Volume) -> None
     with paused(volume.daemon()):
         waiting = threading.Thread(target=durably, args=(volume.path / "file",))
         waiting.start()
-        wait_until(lambda: dwfs("why-slow", volume.path, check=False).returncode, "the mount is reported as slow", 20)
+        wait_until(
+            lambda: dwfs("why-slow", volume.path, check=False).returncode,
+            "the mount is reported as slow",
+            time_limit(20),
+        )
         report = why_slow(volume.path)
     waiting.join()
     assert report["cause"] == "dwd"
@@ -118,7 +123,7 @@ def mount_on_bad_disk(volume: Volume, processes: list[subprocess.Popen[bytes]], 
         "fault",
     ]
     processes.append(subprocess.Popen(command, cwd=volume.root, env=environment()))
-    wait_until(lambda: os.path.ismount(volume.root / "disk"), "the disk is mounted", 20)
+    wait_until(lambda: os.path.ismount(volume.root / "disk"), "the disk is mounted", time_limit(20))
     volume.devices.append(volume.root / "disk")
     directories = [
         argument for number in range(bricks) for argument in ("--brick", str(volume.root / f"disk/brick{number}"))

@@ -8,12 +8,12 @@ import pytest
 
 from dwd.model.units import GIB
 from tests.cluster.disks import can_make_disks
+from tests.harness.idleness import wait_until_idle
 from tests.mount.volume import durably, dwd, dwfs, run, umount, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.duration(30)]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
-@pytest.mark.long
 def test_existing_files_survive_the_first_node_after_two_small_nodes_join(clusters, tmp_path):
     cluster = clusters()
     first, second, third = (cluster.machine() for _ in range(3))
@@ -39,7 +39,7 @@ def test_existing_files_survive_the_first_node_after_two_small_nodes_join(cluste
             assert (status["healing"]["state"] != "whole", status["redundancy"]["failures_tolerated"]) == (True, 0)
     cluster.wait_for_voters(3)
     first.request("heal set", "--operations", "0")
-    wait_until(lambda: first.request("status")["healing"]["state"] == "whole", "the data is spread", 90)
+    wait_until_idle(*cluster.machines)
     assert "DWFS_DATA_ON_ONE_NODE" not in first.health_codes()
     assert first.request("status")["redundancy"] == {"domain": "node", "domains": 3, "failures_tolerated": 1}
 

@@ -5,7 +5,10 @@ import shutil
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+import pytest
+
 from dwd.storage.metastore.checkpoints import checkpoint_files, read_checkpoint
+from tests.harness.idleness import wait_until_idle
 from tests.mount.volume import Volume, durably, dwd, run_admin_command, wait_until
 from tests.recovery.commands import command, recover
 
@@ -91,6 +94,7 @@ def _remove_unreadable_snapshot(volume: Volume) -> None:
     volume.request("snapshot rm", "old", "--yes")
 
 
+@pytest.mark.long
 def test_recovery_from_an_old_checkpoint_lists_damage_and_keeps_newer_shards(volume: Volume) -> None:
     data, files = volume.data, dict[str, bytes]()
     _write(volume, files, "kept")
@@ -121,8 +125,7 @@ def test_recovery_from_an_old_checkpoint_lists_damage_and_keeps_newer_shards(vol
     report = recover(data)
 
     assert report["source"].endswith(older)
-    assert report["damaged_files"] == ["/deleted"]
-    assert report["damaged_snapshots"] == ["old"]
+    assert (report["damaged_files"], report["damaged_snapshots"]) == (["/deleted"], ["old"])
     assert report["may_be_lost"]
     assert not any("free space was short" in warning for warning in report["warnings"])
     assert any("unmount every" in warning for warning in report["warnings"])
@@ -135,9 +138,11 @@ def test_recovery_from_an_old_checkpoint_lists_damage_and_keeps_newer_shards(vol
     assert {path.name: path.read_bytes() for path in volume.path.iterdir()} == files
     assert {path.name for path in data.glob("bricks/*/unreferenced/*")} == newer
     assert min(path.name for path in set(data.glob("bricks/*/shards/*/*")) if path.name > min(newer)) > max(newer)
-    wait_until(lambda: volume.request("fsck", check=False)["findings_total"] == 0, "fsck finds nothing")
+    wait_until_idle(volume)
+    volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_recover_uses_periodic_checkpoints_and_mirrors_on_external_bricks(
     tmp_path: Path, volumes: Callable[[], Volume]
 ) -> None:

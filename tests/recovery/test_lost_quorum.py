@@ -9,6 +9,7 @@ import pytest
 
 from tests.cluster.machines import Cluster, Machine
 from tests.harness.ports import free_port
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, dwd, wait_until
 from tests.recovery.commands import command, recover
 
@@ -27,7 +28,7 @@ def _wait_for_addresses(cluster: Cluster) -> None:
             machine.address for machine in cluster.machines
         ]
 
-    wait_until(are_current, "every node is connected at its new address", 30)
+    wait_until(are_current, "every node is connected at its new address", time_limit(30))
 
 
 def _start_all(cluster: Cluster) -> None:

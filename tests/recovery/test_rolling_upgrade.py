@@ -24,7 +24,7 @@ from tests.harness.versions import PLAIN_ENVIRONMENT, RELEASES, Installation, wr
 from tests.mount.volume import NOBODY, ROOT, is_alive, wait_until
 from tests.recovery.rolling import mount, peers, start_cluster, under_load
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.real_exec, pytest.mark.duration(100)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.real_exec]
 
 _QUICK = ("--settle", "1s")
 _FAILED = "DWFS_UPGRADE_FAILED"
@@ -180,7 +180,7 @@ def test_three_nodes_upgrade_from_a_release_and_roll_back(
         assert interpreters() == {bytes(release.python)}
     load.verify(first.path)
     # The release must repair what was written while a node was restarting.
-    cluster.wait_for_clean_fsck(120, wait_for_sweep=False)
+    cluster.wait_for_clean_fsck(wait_for_sweep=False)
 
 
 def _codes(machine: Machine) -> set[str]:

@@ -6,6 +6,7 @@ from typing import Final
 
 import pytest
 
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, wait_until_same
 
@@ -25,7 +26,7 @@ def three(sites: Callable[[str], Site]) -> tuple[Site, Site, Site]:
     first.request("geo level", "/", "quorum")
     assert first.request("geo failover", "/", "on")["realm"]["fails_over"]
     assert first.refusal("geo level", "/", "local") == "region-refused"
-    wait_until(lambda: _primary(second) == ("one", 1), "the setting is replicated", 30)
+    wait_until(lambda: _primary(second) == ("one", 1), "the setting is replicated", time_limit(30))
     return first, second, witness
 
 

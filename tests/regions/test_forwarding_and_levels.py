@@ -34,7 +34,11 @@ def test_changes_on_a_secondary_are_forwarded_and_replicated_back(two: tuple[Sit
     assert wait_until_same(secondary_mount, primary_mount).keys() == {"d", "d/large", "renamed"}
 
     assert primary.request("geo level", "/", "quorum")["realm"]["level"] == "quorum"
-    wait_until(lambda: not primary.request("status")["mounts"][0]["exclusive"], "the mount is no longer exclusive", 20)
+    wait_until(
+        lambda: not primary.request("status")["mounts"][0]["exclusive"],
+        "the mount is no longer exclusive",
+        time_limit(20),
+    )
     (primary_mount / "everywhere").write_bytes(b"answered when both have it")
     assert (secondary_mount / "everywhere").read_bytes() == b"answered when both have it"
 
@@ -42,7 +46,7 @@ def test_changes_on_a_secondary_are_forwarded_and_replicated_back(two: tuple[Sit
     report = secondary.request("region promote", "away", "--planned")
     assert (report["warning"], report["realms"][0]["home"]) == ("", "away")
     (secondary_mount / "of-the-new-home").write_bytes(b"new")
-    wait_until((primary_mount / "of-the-new-home").exists, "the file reaches the old primary", 30)
+    wait_until((primary_mount / "of-the-new-home").exists, "the file reaches the old primary", time_limit(30))
     (primary_mount / "forwarded-now").write_bytes(b"from the old home")
     assert (secondary_mount / "forwarded-now").read_bytes() == b"from the old home"
     assert primary.request("region ls")["unshipped"] == []

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.time_limits import HANG_S
+from tests.harness.time_limits import HANG_S, time_limit
 from tests.mount.volume import wait_until
 from tests.regions.sites import Site, admit_offline_region, wait_until_same
 
@@ -91,22 +91,22 @@ def test_invalid_joins_and_removals_are_refused(sites: Callable[[str], Site], tw
 
 def _sync_and_remove(primary: Site, secondary: Site, third: Site) -> None:
     """Request a full resync, then check that a primary cannot be removed and a lost region only by force."""
-    wait_until(lambda: secondary.rows()["home"].state == "active", "the secondary is active", 30)
+    wait_until(lambda: secondary.rows()["home"].state == "active", "the secondary is active", time_limit(30))
     resyncs = secondary.log.count("full resync from region 1 is complete")
     secondary.request("region sync", "home")
     wait_until(
         lambda: secondary.log.count("full resync from region 1 is complete") > resyncs,
         "the full resync is complete",
-        30,
+        time_limit(30),
     )
     assert secondary.refusal("region remove", "home") == "region-refused"
     third.unmount()  # or the mount would start the daemon again
     third.kill()
-    wait_until(lambda: primary.rows()["third"].problem, "the third region is reported as unreachable", 30)
+    wait_until(lambda: primary.rows()["third"].problem, "the third region is reported as unreachable", time_limit(30))
     assert primary.refusal("region remove", "third") == "region-refused"
     assert "will not start until" in primary.request("region sync", "third")["warning"]
     primary.request("region remove", "third", "--force", "--yes")
-    wait_until(lambda: secondary.rows().keys() == {"home", "away"}, "the removal is replicated", 30)
+    wait_until(lambda: secondary.rows().keys() == {"home", "away"}, "the removal is replicated", time_limit(30))
 
 
 @pytest.mark.long

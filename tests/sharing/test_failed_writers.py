@@ -116,7 +116,7 @@ def test_a_mount_that_returns_replays_everything(writers, fault, seed):
         program.check(writer.seen)
     program.join()
     assert program.error is None
-    wait_until(lambda: program.is_complete(writer.seen), "all steps are visible", 30)
+    wait_until(lambda: program.is_complete(writer.seen), "all steps are visible", time_limit(30))
 
 
 def lost_and_found(cluster):
@@ -136,7 +136,7 @@ def test_changes_that_conflict_are_kept_and_reported(cluster, writers):
             pytest.fail("the mount sent its changes before it could be stopped")
         for name in ("taken", "edited", "replaced"):
             durably(writer.seen / name, b"second")
-    wait_until(lambda: list(lost_and_found(cluster).glob("*/changes.txt")), "the conflicts are stored", 30)
+    wait_until(lambda: list(lost_and_found(cluster).glob("*/changes.txt")), "the conflicts are stored", time_limit(30))
     assert read_tree(writer.seen) == {
         "free": b"first free",
         **dict.fromkeys(("taken", "edited", "replaced"), b"second"),
@@ -146,9 +146,9 @@ def test_changes_that_conflict_are_kept_and_reported(cluster, writers):
     wait_until(lambda: f"/{writer.seen.name}/taken" in (incident / "changes.txt").read_text(), "the paths are listed")
     kept = {path.read_bytes() for path in incident.iterdir() if path.name != "changes.txt"}
     assert kept == {b"first taken", b"first edited", b"first temporary"}
-    wait_until(lambda: "DWFS_CHANGES_UNAPPLIED" in node.health_codes(), "health reports them", 30)
+    wait_until(lambda: "DWFS_CHANGES_UNAPPLIED" in node.health_codes(), "health reports them", time_limit(30))
     run("rm", "-r", incident)
-    wait_until(lambda: "DWFS_CHANGES_UNAPPLIED" not in node.health_codes(), "health is restored", 30)
+    wait_until(lambda: "DWFS_CHANGES_UNAPPLIED" not in node.health_codes(), "health is restored", time_limit(30))
 
 
 @pytest.mark.long

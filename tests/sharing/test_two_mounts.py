@@ -444,7 +444,7 @@ def test_files_deleted_through_another_mount_are_freed_unless_they_are_open(two_
         for n in range(20, 40):  # the first mount's kernel still caches the old name
             (two_mounts[1] / f"{n}").rename(two_mounts[1] / "renamed")
             (two_mounts[0] / "renamed").unlink()
-        wait_until(lambda: inodes() <= before - 39, "the deleted files are freed", 30)
+        wait_until(lambda: inodes() <= before - 39, "the deleted files are freed", time_limit(30))
         time.sleep(0.5)
         assert held.read() == b"data"
 

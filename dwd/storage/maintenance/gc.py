@@ -341,6 +341,18 @@ class GarbageCollector:
         period_s = BUCKET_LISTING_S if is_bucket(brick) else _SWEEP_S
         return age >= period_s or (self._role.leads() and not known.leading) or (has_leftovers and age >= _GRACE_S)
 
+    def pending_sweeps(self) -> int:
+        """Return the number of online bricks that may hold unreferenced shards which this node has yet to remove."""
+        unfinished = self._unsettled.union(self._rechecks, (shard.brick for shard in self._leftovers))
+        return sum(
+            brick in unfinished
+            or self._is_new(brick)
+            or self._is_due(brick)
+            or self._swept[brick].leavings != self._segments.leavings(brick)
+            for brick in self._segments.brick_set.watched()
+            if brick in self._segments.bricks
+        )
+
     def _schedule_recheck(self, brick: BrickId, unreferenced: list[ShardFile]) -> None:
         self._rechecks.pop(brick, None)
         if unreferenced:
@@ -349,9 +361,9 @@ class GarbageCollector:
     async def _recheck_due(self) -> None:
         due = [brick for brick, found in self._rechecks.items() if found.due <= trio.current_time()]
         for brick in due:
-            unreferenced = self._rechecks.pop(brick).shards
-            if brick in self._segments.bricks:  # otherwise it is swept when it returns
-                self._schedule_recheck(brick, await self.remove_unreferenced(unreferenced))
+            is_online = brick in self._segments.bricks  # otherwise it is swept when it returns
+            unreferenced = self._rechecks[brick].shards if is_online else []
+            self._schedule_recheck(brick, await self.remove_unreferenced(unreferenced))
 
     async def remove_left(self) -> None:
         """Remove the leftover shards of dropped segments from bricks that are online again."""

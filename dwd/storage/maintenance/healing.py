@@ -89,6 +89,7 @@ class Healer:
         self._scan_progress = 0  # segments examined by the running scan
         self._scan_due_at: float | None = None  # when the counts were first found to be out of date
         self._woken = False
+        self._waits_after: tuple[int, int] | None = None  # while waiting for work: the last round's `_failures()`
         self._idle = trio.CancelScope()  # of the wait between rounds
         self._must_relist = False
         self._bricks_changed: trio.Event | None = None  # set once the bricks have changed since the last round
@@ -107,7 +108,11 @@ class Healer:
         changed, failures = self._bricks.changed, self._failures()
         await self.heal()
         if not self._tally.done:  # otherwise rescan: concurrent writes and deletions skew the counts
-            await self._wait_for_work(changed, failures)
+            self._waits_after = failures
+            try:
+                await self._wait_for_work(changed, failures)
+            finally:
+                self._waits_after = None
         await trio.sleep(_SETTLE_S)
 
     def _failures(self) -> tuple[int, int]:
@@ -127,6 +132,12 @@ class Healer:
             with trio.move_on_after(min(_POLL_S, end - trio.current_time())) as self._idle:
                 await changed.wait()
                 return
+
+    def has_pending_work(self) -> bool:
+        """Return whether a round is running or due, or any data awaits repair."""
+        if self._waits_after is None or self._needs_round(self._waits_after):
+            return True
+        return bool(self._scan_cause() or self._tally.failed or self.status().state != "whole")
 
     def wake(self) -> None:
         """Request a new round soon, after an admin change."""
