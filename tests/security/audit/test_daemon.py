@@ -336,9 +336,8 @@ def policy(change):
     if getattr(change, "retention_days", 365) < 365 or not getattr(change, "is_encrypted", True):
         raise Refusal("the profile forbids it")
 
-def init(self, *arguments, original=AuditTrail.__init__):
-    original(self, *arguments)
-    self.policies.append(policy)
+def init(self, *arguments, original=AuditTrail.__init__, **hooks):
+    original(self, *arguments, **hooks | {"check_change": policy})
 
 def write(self, data, original=log_files.LogFiles._write):
     original(self, data)

@@ -223,7 +223,7 @@ def test_stop_waits_for_the_process_and_succeeds_if_none_runs(
         "        return StopReport(was_running=True, pid=1)\n"
         "    gateway = AdminGateway([bind(STOP, stop)], owner_uid=0, peer_of=peer_of,\n"
         "                           audit=lambda record: None, wall_clock_ns=lambda: 0,\n"
-        "                           stall_timeout=StallTimeout(lambda: ''))\n"
+        "                           stall_timeout=StallTimeout(lambda: ''), observers=(), guards=())\n"
         "    async with open_listener(Path(sys.argv[1]), 'dwd.sock') as listener, trio.open_nursery() as nursery:\n"
         "        nursery.start_soon(gateway.run, listener)\n"
         "        print('ready', flush=True)\n"

@@ -150,5 +150,7 @@ async def test_a_stream_of_inline_writes_creates_no_tiny_segments(autojump_clock
             volume.write(number, 10 * self.segments_written, b"more", inline=True)
             return moved
 
-    await run_for(CompactorWithConcurrentWrites(cast("Metadata", metadata), cast("Segments", segments)), 10)
+    await run_for(
+        CompactorWithConcurrentWrites(cast("Metadata", metadata), cast("Segments", segments), collector=None), 10
+    )
     assert len(segments.wanted) == 1

@@ -22,11 +22,11 @@ from dwd.storage.maintenance.compaction import Compactor
 from dwd.storage.maintenance.core.defragment_plan import find_candidates
 from dwd.storage.maintenance.core.defragment_queue import BUSY_S, FILES_MAX, WRITES_MIN, DefragmentQueue
 from dwd.storage.maintenance.defragmentation import FIRST_SCAN_S, RESCAN_S, RETRY_S, Defragmenter
-from dwd.storage.maintenance.garbage_holds import GarbageHolds
 from dwd.storage.maintenance.throttle import BackgroundThrottle
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from tests.unit.fixtures.fakes import DirectMetadata, MemorySegments
+from tests.unit.fixtures.lone_hooks import backup_holds
 from tests.unit.statemachine.volume import NONE, Volume
 
 _PAGE = 4 * KIB
@@ -47,7 +47,7 @@ class World(Volume):
         compactor = Compactor(metadata, cast("Segments", self.segments), collector=None)
         throttle = BackgroundThrottle(budget or Budget(), lambda: 0, sharers=lambda: 1)
         space = cast("SpaceTracker", self)
-        self.defragmenter = Defragmenter(metadata, compactor, throttle, space, GarbageHolds(metadata), NONE)
+        self.defragmenter = Defragmenter(metadata, compactor, throttle, space, backup_holds(metadata), NONE)
 
     def space(self):
         return AvailableSpace(self.free, self.free)

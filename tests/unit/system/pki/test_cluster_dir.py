@@ -2,6 +2,7 @@
 
 import os
 import stat
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -103,7 +104,9 @@ def test_a_damaged_file_is_named_in_the_error(first: ClusterDirectory, name: str
             (first.path / name).unlink()
         else:
             (first.path / name).write_bytes(content)
-        read = {"node": first.settings, "addresses": first.addresses}.get(name, first.credentials)
+        read = {"node": first.settings, "addresses": first.addresses}.get(
+            name, partial(first.credentials, run=b"", histories=None)
+        )
         with pytest.raises(CorruptIdentity, match=r"/cluster.*restore"):
             read()
 
