@@ -17,6 +17,8 @@ import pytest
 
 from dwd.model.database_url import METADATA_VARIABLE
 
+_LONG = os.environ.get("DWFS_TEST_LONG") == "1"
+
 # Rewrite assertions in shared helper modules too, so that failures show the compared values.
 pytest.register_assert_rewrite(*(f"tests.{directory.name}" for directory in Path(__file__).parent.iterdir()))
 
@@ -32,12 +34,17 @@ pytest_plugins = [
 ]
 
 hypothesis.settings.register_profile(
-    "same", derandomize=True, deadline=None, database=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    "same",
+    derandomize=True,
+    deadline=None,
+    database=None,
+    max_examples=100 if _LONG else 30,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.load_profile("same")
 
 # Set here so that benchmarks and fault scripts, which share the fixtures, keep the real timers.
-os.environ.setdefault("DWFS_TEST_SHORT_TIMERS", "0" if os.environ.get("DWFS_TEST_LONG") == "1" else "1")
+os.environ.setdefault("DWFS_TEST_SHORT_TIMERS", "0" if _LONG else "1")
 
 _WITH_PROCESSES = {"cluster", "integration", "mount", "peers"}
 
@@ -50,6 +57,7 @@ def pytest_collectstart() -> None:
 def pytest_collection_finish() -> None:
     """Freeze modules and test items, or each later collection would spend a third of a second scanning them."""
     gc.freeze()
+    gc.set_threshold(10_000)  # the simulators allocate many objects and few cycles
     gc.enable()
 
 

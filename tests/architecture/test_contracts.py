@@ -101,7 +101,7 @@ def test_every_contract_has_a_violation() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("contract", sampled(VIOLATIONS, 4))
+@pytest.mark.parametrize("contract", sampled(VIOLATIONS, len(VIOLATIONS)))
 def test_violations_are_reported(contract: str, tmp_path: Path) -> None:
     """A contract reports each of its violations, in a copy of the source."""
     for package in ("dwd", "dwfs"):
@@ -124,6 +124,7 @@ def test_violations_are_reported(contract: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.duration(100)
 def test_static_checks() -> None:
     """Run scripts/check --static, so that scripts/test and continuous integration include it."""
     done = subprocess.run([ROOT / "scripts/check", "--static"], capture_output=True, text=True, check=False)

@@ -7,6 +7,7 @@ from collections import Counter
 
 import pytest
 
+from tests.harness.sizes import sampled
 from tests.lease_simulation.cli import format_history
 from tests.lease_simulation.history import History
 from tests.lease_simulation.simulation import run_seed
@@ -25,7 +26,7 @@ _WANTED = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 8))
+@pytest.mark.parametrize("seed", sampled(range(2, 8), 3))
 def test_guarantees_hold(seed: int) -> None:
     """Runs a few of the seeds of the long test."""
     run_seed(seed, History())

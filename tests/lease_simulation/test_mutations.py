@@ -26,7 +26,7 @@ def test_mutation_applies(mutation: Mutation) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", sampled(_SIMULATED, every=12), ids=lambda mutation: mutation.name)
+@pytest.mark.parametrize("mutation", sampled(_SIMULATED, every=40), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation) -> None:
     """The seed must pass on unmodified code, which makes it a regression test for any defect that it once found."""
     with mutated(mutation):

@@ -24,7 +24,7 @@ from dwd.statemachine.schema.region_commands import (
     StableCut,
 )
 from dwd.statemachine.schema.state import State
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.properties.copying import Copying
 from tests.unit.statemachine.geo.merging_sites import Site
 
@@ -74,7 +74,7 @@ def _histories(primaries: int, seeds: range, kind: type[Copying] = Copying) -> C
     return counts
 
 
-@pytest.mark.parametrize("primaries", range(4))
+@pytest.mark.parametrize("primaries", sampled(range(4), 2))
 def test_regions_converge_while_one_copies(primaries: int) -> None:
     """Nothing is lost, and no change record is kept forever."""
     counts = _histories(primaries, range(_FIRST, _FIRST + _HISTORIES))
@@ -82,7 +82,7 @@ def test_regions_converge_while_one_copies(primaries: int) -> None:
     assert counts["without some changes"] > _HISTORIES // 4
 
 
-@pytest.mark.parametrize("primaries", [0, 2, 3])
+@pytest.mark.parametrize("primaries", sampled([3, 0, 2], 3))
 def test_regions_converge_when_several_copy_at_once(primaries: int) -> None:
     """Every copy finishes."""
     counts = _histories(primaries, range(_FIRST, _FIRST + _HISTORIES), _ConcurrentCopies)

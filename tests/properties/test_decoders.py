@@ -170,7 +170,7 @@ def _ids(decoder: Decoder) -> str:
 
 
 @pytest.mark.parametrize("decoder", DECODERS, ids=_ids)
-@settings(max_examples=size(10, 40))
+@settings(max_examples=size(4, 40))
 @given(draw=st.randoms(use_true_random=False), measured=st.booleans())
 def test_any_input_gives_a_value_or_a_declared_error(decoder: Decoder, draw: Random, measured: bool) -> None:
     """Inputs are random, flipped, truncated, extended, spliced or nested, outside or behind the checksum."""

@@ -27,7 +27,7 @@ def test_mutation_applies(mutation: Mutation) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", sampled(ALL, every=12), ids=lambda mutation: mutation.name)
+@pytest.mark.parametrize("mutation", sampled(ALL, every=40), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation, tmp_path: Path) -> None:
     """A program with one or two mounts must fail."""
     for name in _COPIED:

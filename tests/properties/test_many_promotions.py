@@ -15,7 +15,7 @@ from dwd.model.region import ROOT_REALM
 from dwd.statemachine.cluster.version import WITH_PARTIAL_RESYNCS
 from dwd.statemachine.geo import primary_change
 from dwd.statemachine.schema import region_rows
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.properties.regions_machine import Regions
 from tests.unit.statemachine.geo.sites import Site
 from tests.unit.statemachine.volume import DIRECTORY, FILE
@@ -202,7 +202,7 @@ _COMMAND_WEIGHTS: Final = {
 }
 
 
-@pytest.mark.parametrize("seed", range(_FIRST, _FIRST + _HISTORIES))
+@pytest.mark.parametrize("seed", sampled(range(_FIRST, _FIRST + _HISTORIES), 3))
 def test_regions_converge_after_forced_promotions_of_interrupted_resyncs(seed: int) -> None:
     """DWFS_HISTORIES sets the number of histories, and DWFS_FIRST_SEED the first."""
     rng, regions = random.Random(seed), Regions()

@@ -25,7 +25,7 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain, SealTarget
 from dwd.statemachine.schema.store_snapshot import snapshot_state
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.properties.regions_machine import Regions
 from tests.unit.statemachine.geo.merging_histories import FaultyHistory
 from tests.unit.statemachine.volume import DIRECTORY, FILE, STEP_NS
@@ -159,7 +159,7 @@ _ARGUMENTS |= dict.fromkeys(("name", "new"), (b"a", b"b", b"c")) | dict.fromkeys
 _ARGUMENTS |= dict.fromkeys(("inline", "exchange", "again", "descends"), (False, True))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sampled(SEEDS, 6))
 def test_features_keep_their_invariants_in_every_region(seed):
     generator, history = random.Random(seed), History()
     for name in generator.choices(list(_STEPS), list(_STEPS.values()), k=120):
@@ -175,7 +175,7 @@ def test_features_keep_their_invariants_in_every_region(seed):
         assert not any(quotas.can_begin(state, state.quotas.by_id[project]) for project in state.quotas.pending)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sampled(SEEDS, 6))
 def test_a_rollback_of_active_active_changes_leaves_snapshots_unchanged(seed):
     generator = random.Random(seed)
     world = FaultyHistory(generator.randrange)

@@ -26,7 +26,7 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSn
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.maintenance.core.metadata_check import survey
 from dwd.wire.admin.trash import TrashRestoreRequest
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.unit.statemachine.namespace.snapshot_history import MODE, History
 
 
@@ -172,7 +172,7 @@ def _visible(volume):
     return [row for row in rows if not row.is_hidden]
 
 
-@pytest.mark.parametrize("seed", range(size(20, 400)))
+@pytest.mark.parametrize("seed", sampled(range(size(20, 400)), 3))
 async def test_a_restore_is_clean_only_if_everything_is_back(seed):
     volume = Volume(seed)
     rng = volume.rng
@@ -248,7 +248,7 @@ def _change_sharing(volume):
         volume.do(volume.relocation(list(queries.live_extents_in_ranges(state, segment, state.contents(segment.id)))))
 
 
-@pytest.mark.parametrize("seed", range(size(30, 600)))
+@pytest.mark.parametrize("seed", sampled(range(size(30, 600)), 3))
 async def test_each_file_counts_the_bytes_that_purging_it_frees(seed):
     volume = Volume(seed)
     rng, state = volume.rng, volume.state

@@ -21,7 +21,7 @@ def test_mutation_applies(mutation: Mutation) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutation", sampled(MUTATIONS, every=12), ids=lambda mutation: mutation.name)
+@pytest.mark.parametrize("mutation", sampled(MUTATIONS, every=40), ids=lambda mutation: mutation.name)
 def test_mutation_is_caught(mutation: Mutation, tmp_path: Path) -> None:
     """The simulator or the core's unit tests fail with this bug."""
     caught = catch(mutation, tmp_path)

@@ -14,6 +14,7 @@ from dwd.model.cluster import EVERYWHERE, Area, NodeAdminState, parse_area
 from dwd.model.ids import LogIndex, NodeId
 from dwd.raft.configuration import ChangeKind, Configuration
 from dwd.statemachine.schema.records import NodeRecord
+from tests.harness.sizes import sampled
 
 ACTIVE, DRAINING, LEAVING = NodeAdminState.ACTIVE, NodeAdminState.DRAINING, NodeAdminState.LEAVING
 
@@ -119,7 +120,7 @@ def test_voters_are_spread_over_zones_then_racks(voters: int) -> None:
         assert world.run(100, every=20) == []
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", sampled(range(20), 3))
 def test_random_events_keep_every_step_safe(seed: int) -> None:
     """World checks each step. Once the events end, five active nodes vote and nothing changes any more."""
     rng = random.Random(seed)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from dwd.codec.frame import HEADER_BYTES, Frame, FrameReader, encode_header
 from dwd.model.errors import BadRequest
 from dwd.model.limits import FRAME_BODY_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX
+from tests.harness.sizes import size
 
 BUFFER = 64 * 1024
 # Sizes around the threshold at which a frame gets its own buffer
@@ -43,7 +44,7 @@ def header(magic: bytes = b"dwf1", body: int = 0, payload: int = 0, correlation:
     return fields + struct.pack("<I", xxhash.xxh3_64_intdigest(fields) & 0xFFFFFFFF)
 
 
-@settings(max_examples=120)
+@settings(max_examples=size(40, 120))
 @given(
     st.lists(st.tuples(st.integers(0, (1 << 64) - 1), SIZES, SIZES), min_size=1, max_size=5),
     st.lists(st.one_of(st.integers(1, 100), st.integers(1, 2 * BUFFER)), min_size=1, max_size=20),

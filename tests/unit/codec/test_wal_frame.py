@@ -20,6 +20,7 @@ from dwd.codec.wal_frame import (
 from dwd.model.errors import CorruptWal, FormatTooNew, VolumeMismatch
 from dwd.model.ids import VolumeId
 from dwd.model.units import round_up
+from tests.harness.sizes import sampled, size
 
 VOLUME = VolumeId(bytes(range(16)))
 GOLDEN = Path(__file__).parents[2] / "golden" / "wal_file_v1.bin"
@@ -52,7 +53,7 @@ def flipped(data: bytes, at: int) -> bytes:
 
 
 @given(st.lists(st.lists(st.binary(max_size=700), min_size=1, max_size=4), max_size=5))
-@settings(derandomize=True, max_examples=60, deadline=None)
+@settings(derandomize=True, max_examples=size(20, 60), deadline=None)
 def test_round_trip(groups: list[list[bytes]]) -> None:
     """Every payload is read back in order, despite the padding after each sync, and the tail is clean."""
     data, ranges = build(groups)
@@ -69,7 +70,7 @@ def test_golden_file() -> None:
     assert data == GOLDEN.read_bytes()
 
 
-@pytest.mark.parametrize("last", [b"tail record", b"x" * 700, bytes(600)])
+@pytest.mark.parametrize("last", sampled([b"tail record", b"x" * 700, bytes(600)], 2))
 def test_cut_at_every_byte_of_the_last_two_records_is_torn(last: bytes) -> None:
     """A file truncated within its last records yields every complete record and a tail that can be discarded."""
     for groups in ([[b"first"], [b"second", last]], [[b"first"], [b"second"], [last]], [[b"first", b"second", last]]):
@@ -176,7 +177,7 @@ def test_a_record_from_another_file_is_ignored() -> None:
 
 
 @given(st.binary(max_size=3000), st.integers(0, 3000))
-@settings(derandomize=True, max_examples=80, deadline=None)
+@settings(derandomize=True, max_examples=size(26, 80), deadline=None)
 def test_a_scan_tolerates_arbitrary_bytes(noise: bytes, shift: int) -> None:
     """Records before the garbage survive."""
     data, _ = build([[b"one"]], slack=0)

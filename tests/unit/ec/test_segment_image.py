@@ -14,6 +14,7 @@ from dwd.model.ids import SegmentId, ShardIndex, VolumeId
 from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX, STORED_BYTES_MAX
 from dwd.model.protection import Protection
+from tests.harness.sizes import size
 
 VOLUME = VolumeId(b"v" * 16)
 SEGMENT = SegmentId(0x123)
@@ -24,7 +25,7 @@ def dirty_buffer(protection: Protection, length: int, seed: int = 1) -> bytearra
     return bytearray(random.Random(seed).randbytes(protection.k * protection.shard_length(length) + 5))
 
 
-@settings(derandomize=True, deadline=None, max_examples=80)
+@settings(derandomize=True, deadline=None, max_examples=size(26, 80))
 @given(
     profile=st.sampled_from([(1, 0), (1, 2), (2, 1), (4, 2), (5, 3), (16, 4)]),
     length=st.one_of(

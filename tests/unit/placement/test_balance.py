@@ -12,6 +12,7 @@ from dwd.model.segment import Segment
 from dwd.placement.balance import MovePlan, _fair_bytes, drain_shortfall, plan_balance, plan_drain, plan_spread
 from dwd.placement.rendezvous import Candidate
 from dwd.placement.usage import holdings, shard_bytes
+from tests.harness.sizes import size
 from tests.unit.placement.cluster import (
     FOUR_TWO,
     bricks,
@@ -100,7 +101,7 @@ def test_bricks_of_weight_zero_are_left_out() -> None:
     assert balance([], bricks(7)) == MovePlan((), 0, 0, 0)
 
 
-@settings(max_examples=60)
+@settings(max_examples=size(20, 60))
 @given(
     nodes=st.integers(2, 6),
     bricks_per_node=st.integers(1, 3),

@@ -64,7 +64,7 @@ def place_round_robin(shards: list[int], segments: int, width: int) -> list[Coun
     return placed
 
 
-@settings(derandomize=True, deadline=None, max_examples=200)
+@settings(derandomize=True, deadline=None, max_examples=size(66, 200))
 @given(devices=st.lists(st.tuples(st.integers(0, 12), st.integers(1, 4)), min_size=1, max_size=5))
 def test_the_reported_capacity_is_exact(devices: list[tuple[int, int]]) -> None:
     """The test places that many segments, and shows that one more does not fit."""

@@ -10,6 +10,7 @@ from dwd.model.errors import BadRequest, CorruptWal, NotSafe
 from dwd.model.ids import NodeId
 from dwd.model.invariants import InvariantViolated
 from dwd.raft.configuration import ChangeKind, Configuration, MemberChange, decode_configuration, encode_configuration
+from tests.harness.sizes import size
 
 VOTER, LEARNER, WITNESS, REMOVE = ChangeKind
 THREE = Configuration((NodeId(1), NodeId(2), NodeId(3)))
@@ -82,7 +83,7 @@ CHANGES = st.lists(st.builds(MemberChange, st.sampled_from(ChangeKind), NODES), 
 
 
 @given(st.lists(CHANGES, max_size=5))
-@settings(derandomize=True, max_examples=150, deadline=None)
+@settings(derandomize=True, max_examples=size(50, 150), deadline=None)
 def test_majorities_of_consecutive_configurations_intersect(steps: list[list[MemberChange]]) -> None:
     now = THREE
     for step in steps:

@@ -11,6 +11,7 @@ from dwd.raft.log import ENTRY_OVERHEAD_BYTES, RaftLog
 from dwd.raft.membership import Membership
 from dwd.raft.record import Recovery
 from dwd.raft.types import Entry, EntryKind
+from tests.harness.sizes import size
 
 
 def entry(term: int, index: int, data: bytes = b"") -> Entry:
@@ -36,7 +37,7 @@ TERMS = st.lists(st.integers(1, 3), max_size=6).map(sorted)
 
 
 @given(TERMS, TERMS, st.integers(0, 6), st.integers(0, 6))
-@settings(derandomize=True, max_examples=150, deadline=None)
+@settings(derandomize=True, max_examples=size(50, 150), deadline=None)
 def test_accepting_makes_the_log_equal_the_leaders(ours: list[int], theirs: list[int], start: int, count: int) -> None:
     """After an accepted append, the logs match up to the returned index, and only conflicts were truncated."""
     start = min(start, len(theirs))

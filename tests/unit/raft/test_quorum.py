@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from dwd.model.ids import LogIndex, NodeId
 from dwd.raft.quorum import Outcome, Voters
+from tests.harness.sizes import size
 
 NODES = st.frozensets(st.integers(1, 5).map(NodeId), min_size=1, max_size=5)
 GROUPS = st.builds(Voters, NODES, st.one_of(st.just(frozenset()), NODES))
@@ -21,14 +22,14 @@ def quorums(voters: Voters) -> list[frozenset[NodeId]]:
 
 
 @given(GROUPS, st.dictionaries(st.integers(1, 5).map(NodeId), st.integers(0, 9).map(LogIndex)))
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(derandomize=True, max_examples=size(33, 100), deadline=None)
 def test_the_commit_index_is_the_highest_that_some_quorum_has(voters: Voters, match: dict[NodeId, LogIndex]) -> None:
     expected = max(min(match.get(node, 0) for node in quorum) for quorum in quorums(voters))
     assert voters.committed(match) == expected
 
 
 @given(GROUPS, st.dictionaries(st.integers(1, 5).map(NodeId), st.booleans()))
-@settings(derandomize=True, max_examples=100, deadline=None)
+@settings(derandomize=True, max_examples=size(33, 100), deadline=None)
 def test_a_vote_is_won_by_a_quorum_and_lost_when_no_quorum_remains(voters: Voters, votes: dict[NodeId, bool]) -> None:
     """It is lost if every quorum contains a rejection. Otherwise it is pending."""
     yes = {node for node, vote in votes.items() if vote}

@@ -116,7 +116,7 @@ def test_bad_arguments(argv: list[str], capsys: pytest.CaptureFixture[str]) -> N
     assert "usage: bench" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("name", sampled(NAMES, 6))
+@pytest.mark.parametrize("name", sampled(NAMES, 20))
 def test_every_benchmark_has_help(name: str) -> None:
     """Each benchmark starts through the dispatcher and offers --json."""
     done = run(BENCH, name, "--help")

@@ -23,11 +23,12 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.outcomes import Done, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
+from tests.harness.sizes import sampled
 from tests.unit.statemachine.random_logs import SESSION, history, random_operation, replay
 from tests.unit.statemachine.volume import FILE, Volume
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), 3))
 def test_apply_is_deterministic(seed: int) -> None:
     """Replaying the encoded log gives the same outcomes and a byte-identical, consistent store."""
     volume, outcomes = history(seed)
@@ -38,7 +39,7 @@ def test_apply_is_deterministic(seed: int) -> None:
     assert {type(o) for o in outcomes} == {Done, Refused}
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", sampled(range(2), 3))
 def test_replay_can_resume_from_any_prefix(seed: int) -> None:
     """A state reloaded from its store continues exactly like one that was never closed."""
     volume, _ = history(seed)

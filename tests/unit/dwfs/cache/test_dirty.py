@@ -11,6 +11,7 @@ from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES
 from dwd.model.protection import Protection
 from dwd.model.units import KIB, MIB
 from dwfs.cache.dirty import InflightWrite, WriteBuffer, shipment
+from tests.harness.sizes import size
 
 ONE = InodeNumber(1)
 TWO = InodeNumber(2)
@@ -99,7 +100,7 @@ _STEPS = st.one_of(
 )
 
 
-@settings(max_examples=150)
+@settings(max_examples=size(50, 150))
 @given(st.lists(_STEPS, max_size=30))
 def test_reads_see_the_latest_bytes_in_any_completion_order(steps: list[Step]) -> None:
     world = World()

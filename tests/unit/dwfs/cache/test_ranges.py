@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from dwd.model.units import KIB
 from dwfs.cache.ranges import GROWN_BYTES_MAX, Ranges
+from tests.harness.sizes import size
 
 _SIZE = 400
 _OFFSETS = st.integers(0, _SIZE - 1)
@@ -71,7 +72,7 @@ class Oracle:
         assert ranges.end == max(self.bytes, default=-1) + 1
 
 
-@settings(max_examples=150)
+@settings(max_examples=size(50, 150))
 @given(st.lists(_STEPS, max_size=25), _OFFSETS, st.integers(0, 100))
 def test_ranges_hold_the_latest_bytes(steps: list[Step], offset: int, length: int) -> None:
     """After any writes, removals and takes, each byte is stored once and has its latest value."""

@@ -23,6 +23,7 @@ from dwd.model.segment import Segment
 from dwd.model.units import MIB
 from dwd.statemachine.schema.commands import FileData, Shipped, StoreData, Unlink
 from dwd.statemachine.schema.region_commands import Confirm
+from tests.harness.sizes import sampled
 
 
 def entry(index: int, length: int = 0) -> Shipped:
@@ -92,7 +93,7 @@ def perform(effect: Effect, planner: FetchPlanner, origin: Origin, region: Regio
             planner.logged(effect.upto, region.cursor)
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", sampled(range(200), 3))
 def test_every_entry_is_applied_once_and_in_order(seed: int) -> None:
     """Effects complete in any order, fail, or are lost in a crash."""
     rng = random.Random(seed)

@@ -14,6 +14,7 @@ from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.resync_messages import SuspectInodes
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData
+from tests.harness.sizes import sampled
 from tests.unit.statemachine.geo.sites import (
     Site,
     add_region,
@@ -78,7 +79,7 @@ def _is_consistent(content: bytes, wanted: bytes) -> bool:
 
 
 @pytest.mark.parametrize("resync", [sync, listing_sync])
-@pytest.mark.parametrize("before", [0, 9, 20])
+@pytest.mark.parametrize("before", sampled([9, 0, 20], 3))
 def test_forced_promotion_at_any_resync_step_exposes_no_wrong_data(
     resync: Callable[[Site, Site, int], bool], before: int
 ) -> None:

@@ -21,6 +21,7 @@ from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import Link, Rename, Transfer, Unlink
 from dwd.statemachine.schema.outcomes import Refused
+from tests.harness.sizes import sampled
 from tests.unit.geo.groups import settings_of
 from tests.unit.geo.region_world import Region, World, three_sites
 from tests.unit.statemachine.geo.sites import Site, force_promote, listing_sync, ship, sync
@@ -123,7 +124,7 @@ def _churn(site: Site, rng: random.Random) -> None:
             site.write(site.make(name, parent=source_dir).number, 0, rng.randbytes(9))
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), 3))
 async def test_forced_promotion_at_any_resync_step_loses_no_inode(seed: int, autojump_clock) -> None:
     """The other regions export their own files, and all regions converge in the end."""
     for steps in count(1):

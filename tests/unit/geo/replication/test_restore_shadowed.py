@@ -32,6 +32,7 @@ from dwd.statemachine.schema.commands import (
     Unlink,
 )
 from dwd.wire.region_messages import AskFeed, FetchFiles, SegmentBytes
+from tests.harness.sizes import sampled
 from tests.unit.geo.region_world import Region, World, pulling, running
 from tests.unit.geo.replication.region_pair import Pair
 from tests.unit.statemachine.geo.sites import Site, add_region, create_first_region, cursor, next_batch, ship, sync
@@ -264,7 +265,7 @@ async def test_shadowed_extents_are_deleted_with_their_file(autojump_clock: Mock
         regions.successor.site.check()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sampled(range(12), 3))
 async def test_each_byte_is_restored_to_its_last_replicated_value(
     seed: int, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
@@ -297,7 +298,7 @@ async def test_each_byte_is_restored_to_its_last_replicated_value(
         assert not _has_shadowed_extents(regions.successor.site)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sampled(range(8), 3))
 async def test_shadowed_data_is_restored_in_an_active_active_realm(seed: int, autojump_clock: MockClock) -> None:
     """This happens once the other region is removed. Rollbacks in between keep all reference counts correct."""
     rng, pair = random.Random(seed), Pair()

@@ -17,6 +17,7 @@ from dwd.statemachine.geo import outbox, primary_change
 from dwd.statemachine.geo.realms import next_realm, shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import MakeNode, Replicate
+from tests.harness.sizes import sampled
 from tests.unit.geo.region_world import Region, World, pulling, running, three_sites
 from tests.unit.statemachine.geo.sites import add_region, create_first_region, cursor
 
@@ -34,7 +35,7 @@ async def strong(mode: RealmMode = RealmMode.HOME, *, fails_over: bool = False) 
 
 
 @pytest.mark.parametrize("mode", RealmMode)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3), 3))
 async def test_reads_are_linearizable(seed: int, mode: RealmMode, autojump_clock: MockClock) -> None:
     """Files are created continuously while two readers per region list them. Messages are reordered."""
     rng, numbers = random.Random(seed), count()

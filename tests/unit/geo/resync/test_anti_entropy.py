@@ -26,6 +26,7 @@ from dwd.wire.region_messages import (
     FetchFiles,
     RegionRequest,
 )
+from tests.harness.sizes import sampled
 from tests.unit.geo.region_world import World
 from tests.unit.geo.resync.region_pair import Pair, without_threads
 from tests.unit.statemachine.geo import divergence, merging_sites
@@ -125,7 +126,7 @@ async def test_a_region_under_continuous_load_is_compared(autojump_clock: MockCl
     assert secondary.view() == primary.view()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sampled(range(12), 3))
 async def test_an_active_active_difference_is_reported_but_not_repaired(autojump_clock: MockClock, seed: int) -> None:
     """Three regions create, change and remove files and replicate with a delay. None of that counts as a difference."""
     eu, us, _ = three = merging_sites.sites(3)

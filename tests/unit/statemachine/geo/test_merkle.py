@@ -21,6 +21,7 @@ from dwd.statemachine.geo.merkle import FAN_OUT, InodeRange, MerkleDiff, MerkleT
 from dwd.statemachine.schema.commands import MakeNode, SetAttributes, SetXattr
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
+from tests.harness.sizes import size
 from tests.unit.statemachine.geo.divergence import (
     DIVERGENCE_FAULTS,
     InjectedDivergence,
@@ -62,7 +63,7 @@ def _diff(ours: State, theirs: State) -> tuple[MerkleDiff, list[tuple[InodeRange
 
 
 @given(st.dictionaries(_NUMBERS, st.tuples(st.sampled_from([None, 1, 1, 1, 2]), st.sampled_from([None, 1, 1, 1]))))
-@settings(max_examples=60, derandomize=True)
+@settings(max_examples=size(20, 60), derandomize=True)
 def test_a_diff_finds_exactly_the_differing_inodes(owners: dict[InodeNumber, tuple[int | None, int | None]]) -> None:
     """Changed, missing and extra inodes are found, for any region's numbers and with any gaps."""
     ours, theirs = (

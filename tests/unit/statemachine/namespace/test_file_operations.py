@@ -41,6 +41,7 @@ from dwd.statemachine.schema.outcomes import Done, Outcome, Refused
 from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.storage.maintenance.core.compaction_plan import CompactionPlan, planning_compaction
 from dwd.storage.maintenance.core.conversion_plan import plan_upgrade
+from tests.harness.sizes import sampled
 from tests.unit.statemachine.volume import DIRECTORY, FILE, MIRROR, NONE, Volume
 
 _A, _B = SessionId(b"a" * 16), SessionId(b"b" * 16)
@@ -172,7 +173,7 @@ class _Model:
         assert shared_rows.used_bytes(state) == stored + state.volume.inline_bytes
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sampled(range(12), 3))
 def test_random_file_operations_match_a_model(volume: Volume, seed: int) -> None:
     """Contents, holes, counters and segment contents agree with the model, and deleting the files frees everything."""
     model = _Model(volume, seed)

@@ -21,6 +21,7 @@ from dwd.statemachine.schema.commands import (
     StoreData,
     Unlink,
 )
+from tests.harness.sizes import size
 from tests.unit.statemachine.volume import DIRECTORY, LINK, Volume
 
 SPAN = 60
@@ -77,7 +78,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=150)
+@settings(max_examples=size(50, 150))
 @given(STEPS)
 def test_file_contents_match_a_bytearray_model(steps: list) -> None:  # type: ignore[type-arg]
     """Size and allocation match too, with holes, overlaps (also within a command), inline data and truncates."""

@@ -17,6 +17,7 @@ from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import Rename, Unlink
 from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.wire.messages import Entries, EntryRows, decode_reply, encode_message
+from tests.harness.sizes import size
 from tests.unit.statemachine.volume import DIRECTORY, LINK, Volume
 
 
@@ -33,7 +34,7 @@ def list_all(volume: Volume, limit: int) -> list[bytes]:
     return names
 
 
-@settings(max_examples=60)
+@settings(max_examples=size(20, 60))
 @given(
     st.sets(
         st.binary(min_size=1, max_size=3).filter(lambda n: not {0, 47} & set(n) and n not in {b".", b".."}), max_size=30

@@ -25,6 +25,7 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.statemachine.schema.state import State
+from tests.harness.sizes import sampled
 from tests.unit.statemachine.schema.version_2_examples import pinned
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
 
@@ -98,7 +99,7 @@ def subtree(volume, directory):
     return found
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", sampled(range(12), 3))
 def test_counters_are_exact_under_random_changes_during_and_after_scans(seed, monkeypatch):
     monkeypatch.setattr(quotas, "_SCAN_ROWS", 2)
     volume, rng, checked = QuotaVolume(), random.Random(seed), 0

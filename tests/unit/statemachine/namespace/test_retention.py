@@ -28,6 +28,7 @@ from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, Pl
 from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.storage.maintenance.core.retention_period import retention_end
 from dwd.storage.maintenance.retention_clock import RetentionClock
+from tests.harness.sizes import sampled
 from tests.unit.statemachine.random_logs import history, random_operation, replay
 from tests.unit.statemachine.schema.version_2_examples import pinned
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
@@ -272,7 +273,7 @@ def immutable_view(v, number):
     return (inode.mode, inode.uid) if inode.is_directory else (inode, v.read(number)), xattrs, links
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), 3))
 def test_random_commands_never_change_a_sealed_inode(seed):
     v, rng = history(seed, length=1)[0], random.Random(seed)
     v.do(c.RaiseVersion(4))

@@ -16,10 +16,11 @@ from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSn
 from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.statemachine.schema.store_snapshot import snapshot_state
 from dwd.storage.maintenance.core.metadata_check import survey
+from tests.harness.sizes import sampled
 from tests.unit.statemachine.namespace.snapshot_history import History
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sampled(range(40), 6))
 def test_a_snapshot_never_changes(seed):
     history, expected, stale = History(seed), {}, []
     rng, state = history.rng, history.state

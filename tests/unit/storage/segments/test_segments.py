@@ -329,7 +329,7 @@ async def rebuilt(segments: Segments, segment: Segment, targets: dict[ShardIndex
 
 
 @pytest.mark.parametrize("quick", [True, False])
-@pytest.mark.parametrize("mode", [FOUR_TWO, Protection(1, 2), Protection(5, 3)])
+@pytest.mark.parametrize("mode", [FOUR_TWO, Protection(1, 2), pytest.param(Protection(5, 3), marks=pytest.mark.long)])
 async def test_rebuilt_shards_are_bit_exact(
     tmp_path: Path, mode: Protection, quick: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,6 +8,8 @@ from typing import Final
 
 import pytest
 
+from tests.harness.sizes import sampled
+
 REPO_ROOT: Final = Path(__file__).parents[4]
 BUG: Final = "import sys; import {0}.cli.main as cli; cli.{1} = None; sys.exit(cli.main())"
 
@@ -28,7 +30,7 @@ def run(arguments: str, redirections: str) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
-@pytest.mark.parametrize("program", ["dwd", "dwfs"])
+@pytest.mark.parametrize("program", sampled(["dwd", "dwfs"], 2))
 @pytest.mark.parametrize(
     ("arguments", "redirections", "code", "message"),
     [
