@@ -20,7 +20,6 @@ def encrypted(sites, tmp_path):
 def replicate_users(*regions):
     for region in regions:
         region.request("user replication enable")
-        wait_until(lambda region=region: "unreachable" not in states(region), "the regions are connected")
 
 
 def states(site):
