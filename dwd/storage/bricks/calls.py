@@ -6,9 +6,9 @@ is written to that brick, so the cleanup cannot remove another write's file.
 
 import errno
 import threading
-from collections import Counter
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from enum import Enum, auto
 from time import perf_counter
 from typing import Final, TypeAlias, TypeVar
@@ -27,6 +27,7 @@ from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.consensus.leader_term import still_holds
 from dwd.system.runtime.delays import DELAYS
 from dwd.system.runtime.pausable_timeout import allowing
+from dwd.system.runtime.stall_limiter import StallLimiter
 
 _T = TypeVar("_T")
 ShardLocation: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
@@ -34,6 +35,8 @@ ShardLocation: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
 _ABANDON_S_MAX: Final = 5.0  # timeout for removing unreferenced shards; leftovers are swept soon
 _REPLY_TIMEOUT_S: Final = 60.0  # per shard; without it a hung disk would block scrub, healing or GC forever
 _CALLS_MAX: Final = 32  # concurrent awaited calls; further calls queue. Four 4+2 segments already need 24.
+_BRICK_CALLS_MAX: Final = 16  # likewise for one disk, including the calls that have stalled
+_STALL_S: Final = 0.5  # after this, a call counts only for its own disk, so that hung disks do not block the others
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # for abandonable threads; none is started on a late brick
 
 
@@ -207,13 +210,21 @@ class BrickCalls:
 
     def __init__(self, bricks: Bricks, *, owns: Callable[[SegmentId], bool]) -> None:
         self._bricks = bricks
-        self._calls = trio.CapacityLimiter(_CALLS_MAX)
+        self._calls = StallLimiter(_CALLS_MAX, _STALL_S)
+        self._brick_calls = defaultdict[BrickId, trio.CapacityLimiter](lambda: trio.CapacityLimiter(_BRICK_CALLS_MAX))
+        self._computations = trio.CapacityLimiter(_CALLS_MAX)
         self._bucket_calls = trio.CapacityLimiter(_CALLS_MAX)  # separate, so that an outage does not block the disks
         self.owns: Final = owns  # false if another group may refer to the segment
         self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick
 
-    def _limiter(self, brick: Brick) -> trio.CapacityLimiter:
-        return self._bucket_calls if is_bucket(brick.id) else self._calls
+    @asynccontextmanager
+    async def _limiter(self, brick: Brick) -> AsyncIterator[None]:
+        if is_bucket(brick.id):
+            async with self._bucket_calls:
+                yield
+        else:
+            async with self._brick_calls[brick.id], self._calls:
+                yield
 
     async def call(self, brick: Brick, function: Callable[[], _T], *, timed: bool = False) -> _T:
         """Run a brick operation in a worker thread. Cancellation abandons the thread.
@@ -282,7 +293,7 @@ class BrickCalls:
 
     async def compute(self, function: Callable[[], _T]) -> _T:
         """Run a function that does no disk I/O in a worker thread."""
-        return await trio.to_thread.run_sync(function, limiter=self._calls)
+        return await trio.to_thread.run_sync(function, limiter=self._computations)
 
     async def read(self, brick: Brick, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> Buffer:
         """Read and verify a range of a shard's body. Raises the same errors as `Brick.read`."""
