@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import trio
 
-from dwd.servers.mount.rpc import MountConnection
+from dwd.servers.mount.session import SessionHandler
 from dwd.statemachine.schema.commands import MakeNode, RecallLeases
 from dwd.wire.messages import ReadTree
 from dwfs.config import MountOptions
@@ -22,13 +22,14 @@ CALL_S = 0.0005
 
 @pytest.fixture
 def counts(monkeypatch):
-    counts, dispatch, commit = Counter(), MountConnection._dispatch, Log.count
+    counts, dispatch, commit = Counter(), SessionHandler._dispatch, Log.count
 
-    def count_request(connection, frame, request, mount):
+    def count_request(handler, incoming):
+        request = incoming.request
         counts["requests"] += 1
         counts[type(getattr(request, "operation", request))] += 1
         counts["recalling reads"] += type(request) is ReadTree and request.recalls
-        dispatch(connection, frame, request, mount)
+        dispatch(handler, incoming)
 
     def count_commit(log, commands):
         counts["commits"] += 1
@@ -36,7 +37,7 @@ def counts(monkeypatch):
         counts["recalls"] += sum(len(c.operation.ids) for c in commands if type(c.operation) is RecallLeases)
         commit(log, commands)
 
-    monkeypatch.setattr(MountConnection, "_dispatch", count_request)
+    monkeypatch.setattr(SessionHandler, "_dispatch", count_request)
     monkeypatch.setattr(Log, "count", count_commit)
     return counts
 

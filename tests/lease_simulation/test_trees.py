@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from dwd.model.ids import ROOT
-from dwd.servers.mount.rpc import MountConnection
+from dwd.servers.mount.session import SessionHandler
 from dwd.statemachine.schema.commands import MakeNode, ReclaimLease, Rename, SetAttributes
 from dwd.statemachine.schema.region_commands import CreateRegionGroup
 from dwd.storage.files.batches import BatchWriter
@@ -112,7 +112,7 @@ def test_removing_a_tree_takes_no_write_lease_on_its_siblings():
 
 
 def test_a_walk_waits_only_once_for_unanswered_read_ahead(counts, monkeypatch):
-    monkeypatch.setattr(MountConnection, "_read_tree", lambda *_: trio.Event().wait())
+    monkeypatch.setattr(SessionHandler, "_read_tree", lambda *_: trio.Event().wait())
 
     async def scenario(first, second):
         tree = {b"%d" % number: {b"file": None} for number in range(100)}

@@ -1,124 +1,96 @@
-"""Backpressure for one mount connection: reading stops while any limit on in-flight work is reached.
+"""Backpressure for one mount connection.
 
-Reads of file data and changes may wait through an outage of the storage or of another region, during which the
-connection must still carry queries and the renewals of locks and leases. Their limits therefore exceed what a mount has
-outstanding.
+Reading stops while the waiting requests of a class exceed its credit (dwd.wire.request_classes), or while the mount
+does not take its replies. Unsent file data only keeps further reads from starting.
 """
 
-from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
-from dwd.model.buckets import OUTAGE_WAIT_S
-from dwd.model.errors import SegmentLost
-from dwd.model.space_grants import GRANT_BYTES_MAX
+from dwd.codec.buffer_pool import Writable
+from dwd.codec.frame import Frame
 from dwd.model.units import MIB
+from dwd.wire import messages as wire
+from dwd.wire.request_classes import Balance, RequestClass, class_of
 
-_SLOW_MAX: Final = 32  # other requests that wait, such as queries that need the leader
-_CHANGES_MAX: Final = 256  # a mount has at most 100 kernel requests in flight, and its background writes
-_HELD_BYTES_MAX: Final = GRANT_BYTES_MAX + 112 * MIB  # of all requests: a write buffer, and 100 appends of 1 MiB
-_OUTBOX_BYTES_MAX: Final = 4 * MIB  # unsent replies
-_READS_MAX: Final = 32  # running; each holds up to READ_BYTES_MAX
-_QUEUED_READS_MAX: Final = 1024  # these hold no data
-_RETRIES_MAX: Final = 8  # of the running reads; an attempt on unresponsive bricks takes seconds
-_RETRY_S: Final = 0.5
+CHANGES: Final = (wire.Mutate, wire.Store, wire.Batch)
+_OUTBOX_BYTES_MAX: Final = 4 * MIB  # of unsent replies, and again of the replies without file data that follow them
+_NO_PAYLOAD: Final = bytearray()
+
+
+class Incoming:
+    """A request that has no reply yet. It keeps no more of its frame than it needs."""
+
+    __slots__ = ("context", "correlation", "is_recorded", "is_searched", "payload", "payload_length", "request", "size")
+
+    def __init__(self, frame: Frame) -> None:
+        """Decode a frame. Raises BadRequest."""
+        self.request, self.context = wire.decode_traced(frame.body)
+        self.correlation = frame.correlation
+        has_data = frame.payload_length and isinstance(self.request, wire.Store | wire.Batch)
+        self.payload: Writable = frame.payload if has_data else _NO_PAYLOAD
+        self.payload_length = frame.payload_length if has_data else 0
+        self.size = len(frame.body) + self.payload_length
+        self.is_searched = self.is_recorded = False  # see Authorizer.preparation
+
+    @property
+    def is_renewal(self) -> bool:
+        """Whether the request may overtake all others."""
+        return class_of(self.request) is RequestClass.RENEWAL
 
 
 class InflightLimiter:
-    """The in-flight requests and bytes of one connection."""
+    """The waiting requests and the unsent replies of one connection."""
 
     def __init__(self, unsent_bytes: Callable[[], int]) -> None:
         self._unsent_bytes = unsent_bytes
-        self._slow = 0
-        self._changes = 0
-        self._held_bytes = 0
-        self._running_reads = 0
-        self._queued_reads: deque[trio.Event] = deque()
-        self._failed_reads = 0  # being repeated
-        self._retries = trio.Semaphore(_RETRIES_MAX)
-        self._load_dropped = trio.Event()  # replaced each time the load drops
+        self._balances = [Balance(request_class) for request_class in RequestClass]
+        self._exceeded: set[Balance] = set()
+        self._waiters = trio.lowlevel.ParkingLot()
+        self.reply_bytes = 0  # without file data, since the connection was last found uncongested
+
+    def is_congested(self) -> bool:
+        """Return whether so much is unsent that no read of file data may start."""
+        if self._unsent_bytes() >= _OUTBOX_BYTES_MAX:
+            return True
+        self.reply_bytes = 0
+        return False
+
+    def is_outbox_full(self) -> bool:
+        """Return whether so much is unsent that no request may be served."""
+        return self.is_congested() and self.reply_bytes >= _OUTBOX_BYTES_MAX
 
     def is_full(self) -> bool:
-        """Return whether a limit is reached, so that no more requests may be read."""
-        return (
-            self._slow >= _SLOW_MAX
-            or self._changes >= _CHANGES_MAX
-            or self._held_bytes >= _HELD_BYTES_MAX
-            or len(self._queued_reads) + self._failed_reads >= _QUEUED_READS_MAX
-            or self._unsent_bytes() >= _OUTBOX_BYTES_MAX
-        )
+        """Return whether no more requests may be read."""
+        return bool(self._exceeded) or self.is_outbox_full()
+
+    async def wait_while(self, is_limited: Callable[[], bool]) -> None:
+        """Wait until a condition is false. It is tested after each ease()."""
+        while is_limited():
+            await self._waiters.park()
 
     async def wait_for_capacity(self) -> None:
         """Wait until the connection is below all limits."""
-        while self.is_full():
-            await self._load_dropped.wait()
+        await self.wait_while(self.is_full)
 
-    def take(self, held_bytes: int = 0, *, is_change: bool = False) -> None:
+    def take(self, incoming: Incoming) -> None:
         """Count a request that has to wait."""
-        if is_change:
-            self._changes += 1
-        else:
-            self._slow += 1
-        self._held_bytes += held_bytes
+        balance = self._balances[class_of(incoming.request)]
+        balance.take(incoming.size)
+        if balance.is_exceeded:
+            self._exceeded.add(balance)
 
-    def release(self, held_bytes: int = 0, *, is_change: bool = False) -> None:
+    def release(self, incoming: Incoming) -> None:
         """Release a request counted by take()."""
-        if is_change:
-            self._changes -= 1
-        else:
-            self._slow -= 1
-        self._held_bytes -= held_bytes
-        self.ease()
-
-    def queue_read(self) -> trio.Event:
-        """Return an event that is set once a read may run, possibly at once. It must then call release_read()."""
-        admitted = trio.Event()
-        self._queued_reads.append(admitted)
-        self._admit_reads()
-        return admitted
-
-    def release_read(self) -> None:
-        """Release a read that has run."""
-        self._running_reads -= 1
-        self.ease()
-
-    async def retry_read(self, attempt: Callable[[trio.Event], Awaitable[None]], failure: SegmentLost) -> None:
-        """Repeat a read while its failure is transient, and leave most slots to other reads. Raises DwError.
-
-        `attempt` is given the result of queue_read().
-        """
-        deadline = trio.current_time() + OUTAGE_WAIT_S
-        self._failed_reads += 1
-        try:
-            while failure.is_transient:
-                failure.__traceback__ = None  # its frames hold the data that the attempt has read
-                await trio.sleep(_RETRY_S)
-                async with self._retries:
-                    if trio.current_time() >= deadline:
-                        break
-                    try:
-                        return await attempt(self.queue_read())
-                    except SegmentLost as error:
-                        failure = error
-            raise failure
-        finally:
-            self._failed_reads -= 1
+        balance = self._balances[class_of(incoming.request)]
+        balance.release(incoming.size)
+        if balance in self._exceeded and not balance.is_exceeded:
+            self._exceeded.remove(balance)
             self.ease()
-
-    def flushed(self) -> None:
-        """Admit the reads that were waiting for replies to be sent."""
-        if self._queued_reads:
-            self.ease()
-
-    def _admit_reads(self) -> None:
-        while self._queued_reads and self._running_reads < _READS_MAX and self._unsent_bytes() < _OUTBOX_BYTES_MAX:
-            self._running_reads += 1
-            self._queued_reads.popleft().set()
 
     def ease(self) -> None:
-        """Admit queued reads, and wake the tasks in wait_for_capacity() so that they recheck the limits."""
-        self._admit_reads()
-        event, self._load_dropped = self._load_dropped, trio.Event()
-        event.set()
+        """Wake the waiting tasks, because the load may have dropped."""
+        if self._waiters:
+            self._waiters.unpark_all()

@@ -105,16 +105,6 @@ class ScopeGuard:
                 if (wanted := _PERMISSIONS.get(type(request))) is not None:
                     self._check_inode(state, attrgetter("number")(request), wanted)
 
-    async def search_and_check(self, state: State, query: wire.Request) -> None:
-        """Like `check`, but search for a path that is unknown."""
-        while True:
-            try:
-                self.check(state, query)
-            except UnknownPath as unknown:
-                await self.paths.find(unknown)
-            else:
-                return
-
     @property
     def _project(self) -> int | None:
         return self._live.quotas.by_directory.get(self.scope.root)

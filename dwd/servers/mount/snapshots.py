@@ -3,12 +3,15 @@
 import errno
 
 import attrs
+from msgspec.structs import replace
 
 from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import BadRequest, NamespaceRefusal, NotFound, NotPermitted, ProtocolMismatch, VolumeMismatch
 from dwd.model.names import NAME_CHARACTERS_MAX
 from dwd.model.partition_ids import partition_of
 from dwd.model.scope import Scope
+from dwd.servers.mount.handler import Handler
+from dwd.servers.mount.inflight import Incoming
 from dwd.servers.mount.queries import ImmediateQuery, reply_to
 from dwd.servers.mount.services import MountServices
 from dwd.statemachine.namespace import scopes
@@ -35,8 +38,45 @@ class MountedSnapshot:
         raise NamespaceRefusal(errno.EROFS, "a snapshot is read-only")
 
 
+class SnapshotHandler(Handler):
+    """The role that OpenSnapshot selects."""
+
+    _snapshot: MountedSnapshot | None = None
+
+    @property
+    def _state(self) -> State:
+        return (self._snapshot or self._services.metadata).state
+
+    def accepts(self, request: wire.Request) -> bool:  # noqa: ARG002
+        """Allow everything once the snapshot is open. A change gets an error."""
+        return self._snapshot is not None
+
+    def _dispatch(self, incoming: Incoming) -> None:
+        request, snapshot, responder = incoming.request, self._snapshot, self._responder
+        if snapshot is None:
+            assert isinstance(request, wire.OpenSnapshot)
+            responder.start(incoming, self._open(request))
+        elif isinstance(request, wire.Read):
+            self.reads.read(incoming, request, snapshot.reader)
+        elif isinstance(request, wire.Access):
+            responder.start(incoming, self._authorizer.access(snapshot.state, request))
+        elif isinstance(request, wire.GetPartitionMap):
+            responder.reply(incoming.correlation, self._authorizer.partition_map(request.start))
+        else:
+            responder.reply(incoming.correlation, snapshot.reply_to(request))
+
+    async def _open(self, request: wire.OpenSnapshot) -> wire.Reply:
+        authorizer, origin = self._authorizer, self._authorizer.origin
+        client = self._services.mounts.gate.snapshot_reader(request.name[:NAME_CHARACTERS_MAX], origin.pid, origin.host)
+        authorizer.enter_as(client, request.version)
+        self._snapshot, opened = await open_snapshot(self._services, request, origin.scope)
+        if authorizer.scope_guard is not None:
+            authorizer.scope_guard.paths.partitions.snapshot = opened.id
+        return replace(opened, welcome=authorizer.with_audit_policy(opened.welcome, request.version))
+
+
 async def open_snapshot(
-    services: MountServices, request: wire.OpenSnapshot, scope: Scope | None = None
+    services: MountServices, request: wire.OpenSnapshot, scope: Scope | None
 ) -> tuple[MountedSnapshot, wire.SnapshotOpened]:
     """Open a snapshot for a mount.
 

@@ -98,7 +98,7 @@ class PendingRequest(Protocol):
     def finish(self, outcome: Outcome) -> None:
         """Send the outcome to the client."""
 
-    def start(self, work: Awaitable[None], held_bytes: int = 0) -> None:
+    def start(self, work: Awaitable[None]) -> None:
         """Run `work` in a task, count it against the client's limits, and report a DwError to the client."""
 
     def hold(self) -> Callable[[], None]:
@@ -202,7 +202,7 @@ class FileApi:
                 end()
             committed(outcomes)
 
-        pending.start(write(), length)
+        pending.start(write())
         return False
 
     def _committed(self, batch: Batch, pending: PendingBatch, outcomes: list[Outcome]) -> None:
@@ -245,7 +245,7 @@ class FileApi:
             else:
                 stored(await self._writer.store(session, request, payload, length))
 
-        pending.start(store(), length)
+        pending.start(store())
         return False
 
     def sync(self, number: InodeNumber, pending: PendingRequest) -> None:

@@ -46,7 +46,7 @@ class _Pending:
         self.outcome = outcome
         self.changed.set()
 
-    def start(self, work: Awaitable[None], held_bytes: int = 0) -> None:  # noqa: ARG002 - the caller limits itself
+    def start(self, work: Awaitable[None]) -> None:
         self.work.append(work)
         self.changed.set()
 

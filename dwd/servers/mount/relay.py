@@ -1,0 +1,48 @@
+"""Passing a mount's connection on to a replica of another group, which authorizes and limits its requests."""
+
+from contextlib import suppress
+
+from dwd.codec.frame import encode_header
+from dwd.model.cluster_version import PARTITIONS
+from dwd.model.errors import DwError
+from dwd.servers.mount.handler import Handler
+from dwd.servers.mount.inflight import Incoming
+from dwd.system.net.relay import relay
+from dwd.wire import messages as wire
+
+
+class RelayHandler(Handler):
+    """The role that OpenGroup selects, and OpenReader for another group."""
+
+    _admitted: tuple[int, wire.OpenGroup] | None = None
+
+    def accepts(self, request: wire.Request) -> bool:  # noqa: ARG002
+        """Allow nothing, because the bytes after the greeting are copied without being decoded."""
+        return False
+
+    def _dispatch(self, incoming: Incoming) -> None:
+        assert isinstance(incoming.request, wire.OpenGroup)
+        self._authorizer.enter(incoming.request.label, max(PARTITIONS, self._state.version))
+        self._admitted = (incoming.correlation, incoming.request)
+
+    async def run(self) -> None:
+        """Relay the rest of the connection, unless the greeting has been refused."""
+        if self._admitted is None:
+            return
+        responder, (correlation, request) = self._responder, self._admitted
+        try:
+            replica, until_failed = await self._services.partitions.connect(request.group)
+        except DwError as failure:
+            responder.refuse(correlation, failure)
+            responder.flush()
+            return
+        ahead = self._authorizer.introductions()
+        if isinstance(request, wire.OpenReader):
+            ahead.append(request)
+        else:
+            responder.reply(correlation, wire.Acknowledged())
+            responder.flush()
+        replica.put(*(encode_header(correlation, len(body), 0) + body for body in map(wire.encode_message, ahead)))
+        with suppress(OSError):  # the relay then ends at once
+            replica.flush()
+        await relay(responder.channel, replica, until_failed)
