@@ -16,6 +16,7 @@ from dwd.codec.frame import encode_header
 from dwd.model.errors import DwError
 from dwd.model.ids import RequestNumber
 from dwd.wire.messages import Failed, Mutate, Reply, Request, Store, encode_message, encode_traced
+from dwfs.client.operation_deadlines import operation_deadline
 from dwfs.client.replies import failure_of
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.diagnostics.slow_ops import SLOW_OP_HISTORY
@@ -39,6 +40,7 @@ class Call(msgspec.Struct, eq=False):
     payload: memoryview = memoryview(b"")
     failure: DwError | None = None
     is_held: bool = False  # it waits in the mount for changes that must precede it
+    limit: float = math.inf  # the deadline of the kernel request that waits for it
 
     @property
     def is_over(self) -> bool:
@@ -74,9 +76,15 @@ class Calls:
     """The outstanding calls of one session."""
 
     def __init__(
-        self, timeouts: TimeoutPolicy, send: Callable[[Call], None] = lambda _: None, *, is_root: bool = True
+        self,
+        timeouts: TimeoutPolicy,
+        send: Callable[[Call], None] = lambda _: None,
+        withdraw: Callable[[Call], None] = lambda _: None,
+        *,
+        is_root: bool = True,
     ) -> None:
         self._send = send
+        self._withdraw = withdraw
         self._is_root = is_root  # diagnostics describe the connection to the root group
         self._timeouts = timeouts
         timeouts.when_over(self._restore_deadlines)
@@ -186,6 +194,8 @@ class Calls:
             return trio.lowlevel.Abort.SUCCEEDED
 
         call.task = task = trio.lowlevel.current_task()
+        if call.deadline < math.inf:
+            call.limit = operation_deadline(self._timeouts.timeout)
         began = monotonic()
         self.parked += 1
         try:
@@ -221,9 +231,12 @@ class Calls:
 
     def overdue(self, now: float) -> list[Call]:
         """Return the calls whose deadline has passed, and report them to the timeout policy."""
-        late = [call for call in self._calls.values() if call.deadline <= now]
+        late = [call for call in self._calls.values() if call.deadline <= now or call.limit <= now]
         for call in late:
-            self._timeouts.gave_up(call.reply_count, call.deadline - call.since)
+            if call.deadline <= now:
+                self._timeouts.gave_up(call.reply_count, call.deadline - call.since)
+            else:
+                self._timeouts.cut_short(call.reply_count, call.limit - call.since)
         return late
 
     def abandon(self, call: Call, failure: DwError) -> None:
@@ -236,7 +249,10 @@ class Calls:
     def forget(self, correlation: int) -> Call | None:
         """Remove a call from the table and return it."""
         call = self._calls.pop(correlation, None)
-        if call is not None and isinstance(call.request, Mutate | Store):
+        if call is None:
+            return None
+        self._withdraw(call)
+        if isinstance(call.request, Mutate | Store):
             self._mutations.pop(call.request.request, None)  # the steps of a batch have no entry
         return call
 

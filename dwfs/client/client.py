@@ -6,6 +6,7 @@ outstanding requests in order. The daemon's stored outcomes ensure that each mut
 this module never see frames.
 
 The mount's journal may hold a call back until the changes that must precede it have been applied (`Client.gate`).
+A call also waits while its class of requests has no credit (dwfs.client.credits).
 
 A call with `no_timeout` waits for as long as the daemon is offline. Background stores use this; their data
 stays readable in the meantime.
@@ -68,6 +69,7 @@ from dwd.wire.messages import (
 from dwfs.cache.replies import ReplyCache
 from dwfs.cache.spin_policy import SpinPolicy
 from dwfs.client.calls import Call, Calls
+from dwfs.client.credits import Credits
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions, Connection, Connector, HelloState
 from dwfs.client.replies import AGAIN_MAX, expect, is_retryable
@@ -154,7 +156,7 @@ class _ActiveConnection:
 
     socket: socket.socket
     reader: FrameReader
-    outbox: SendQueue
+    credits: Credits
 
 
 class Client:
@@ -171,7 +173,7 @@ class Client:
         self._store_spin = SpinPolicy(sleep_factor=_STORE_SLEEP_FACTOR)
         self._reply_cache = ReplyCache()
         self.silence = TimeoutPolicy(options.timeout)  # timeout policy
-        self._calls = Calls(self.silence, self._send_now, is_root=not options.group)
+        self._calls = Calls(self.silence, self._send_now, self._withdraw, is_root=not options.group)
         self._connector = Connector(options, self._hello_state)
         self._session = options.session
         self._group = options.group
@@ -510,9 +512,16 @@ class Client:
         if call.is_held:
             return
         try:
-            connection.outbox.send(call.buffers)
+            connection.credits.send(call)
         except OSError:
             self._drop_connection(connection)
+
+    def _withdraw(self, call: Call) -> None:
+        if (connection := self._connection) is not None:
+            try:
+                connection.credits.withdraw(call)
+            except OSError:
+                self._drop_connection(connection)
 
     def _drop_connection(self, connection: _ActiveConnection) -> None:
         """Drop a lost connection. Outstanding calls wait for the next one."""
@@ -525,7 +534,8 @@ class Client:
 
     async def _serve(self, connection: Connection) -> None:
         """Resend outstanding requests, then deliver replies until the connection is lost."""
-        active = _ActiveConnection(connection.socket, connection.reader, SendQueue(connection.socket))
+        outbox = SendQueue(connection.socket)
+        active = _ActiveConnection(connection.socket, connection.reader, Credits(outbox))
         self._connection = active
         self._reply_cache.clear()
         self.connections += 1
@@ -546,7 +556,7 @@ class Client:
         self._calls.daemon_connected()
         with active.socket:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._drain, active, active.outbox.run)
+                nursery.start_soon(self._drain, active, outbox.run)
                 for call in self._calls.unanswered():
                     self._send(active, call)
                 for frame in connection.pushed:
@@ -584,6 +594,7 @@ class Client:
             if not count:
                 return False
             for frame in connection.reader.received(count):
+                connection.credits.answered(frame.correlation)
                 self._deliver(frame)
                 frames += 1
             size += count

@@ -4,8 +4,9 @@ A new wait gets the full timeout, unless the daemon has already been offline or 
 half the time of the waits that timed out before it, at most 2 s. Such a request has usually been queued behind them
 already: the kernel allows one fsync or truncate of a file at a time, and pyfuse3 serves at most 99 requests.
 
-As soon as the daemon replies again, all current waits get the full timeout. A reconnect alone helps only new waits,
-because the daemon may be killed each time it starts serving.
+As soon as the daemon replies again, all current waits get the full timeout, counted from their start and within the
+deadline of their request (dwfs.client.operation_deadlines). A reconnect alone helps only new waits, because
+the daemon may be killed each time it starts serving.
 """
 
 from collections.abc import Callable
@@ -60,6 +61,11 @@ class TimeoutPolicy:
         if reply_count == self.reply_count and (is_known or waited_s > _GRACE_S or waited_s >= self.timeout):
             self._is_silent = self._is_awaited = True
             self.grace = max(_GRACE_S_MIN, min(self.grace, waited_s / 2))
+
+    def cut_short(self, reply_count: int, waited_s: float) -> None:
+        """Like `gave_up`, for a wait that the deadline of its request ended. A brief one says nothing."""
+        if 2 * waited_s >= self.timeout:
+            self.gave_up(reply_count, waited_s)
 
     def deadline(self, now: float) -> float:
         """Return the deadline for a wait that starts now."""

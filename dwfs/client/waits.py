@@ -12,6 +12,7 @@ import attrs
 import trio
 
 from dwd.model.errors import Fault, Unreachable
+from dwfs.client.operation_deadlines import operation_deadline
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.diagnostics.slow_ops import SLOW_OP_HISTORY
 
@@ -36,6 +37,7 @@ class Wait:
 class _TimedWait:
     wait: Wait
     scope: trio.CancelScope
+    limit: float  # the deadline of its request
     interrupted: bool = False
 
 
@@ -63,8 +65,9 @@ class WaitRegistry:
             state.interrupted = True
             scope.cancel()
 
-        with trio.CancelScope(deadline=self._timeouts.deadline(since)) as scope:
-            state = self._waits[task] = _TimedWait(Wait(task, since, interrupt, awaited), scope)
+        limit = operation_deadline(self.timeout)
+        with trio.CancelScope(deadline=min(self._timeouts.deadline(since), limit)) as scope:
+            state = self._waits[task] = _TimedWait(Wait(task, since, interrupt, awaited), scope, limit)
             began = monotonic()
             try:
                 yield
@@ -74,7 +77,8 @@ class WaitRegistry:
         if scope.cancelled_caught:
             if state.interrupted:
                 raise Interrupted(f"interrupted: {message}")
-            self._timeouts.gave_up(reply_count, scope.deadline - since)
+            report = self._timeouts.cut_short if scope.deadline == limit else self._timeouts.gave_up
+            report(reply_count, scope.deadline - since)
             raise Unreachable(message)
 
     def waits(self) -> Iterable[Wait]:
@@ -83,4 +87,4 @@ class WaitRegistry:
 
     def _restore_deadlines(self) -> None:
         for state in self._waits.values():
-            state.scope.deadline = state.wait.since + self.timeout
+            state.scope.deadline = min(state.wait.since + self.timeout, state.limit)

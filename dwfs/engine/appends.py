@@ -29,6 +29,7 @@ from dwd.system.runtime.background import run_loop
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.replies import DaemonFault, is_retryable
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.handles import Handles
@@ -131,7 +132,7 @@ class Appender:
         part = self.held.pop(number)
         part.watch.cancel()
         try:
-            with self._handles.interruptible_by(0):
+            with SuspendedDeadline(), self._handles.interruptible_by(0):
                 yield part.data
         except DwError as error:
             if isinstance(error, NamespaceRefusal) and error.number in {errno.EDQUOT, errno.EFBIG}:
@@ -164,7 +165,7 @@ class Appender:
         part.watch.cancel()
         part.is_sending = True
         try:
-            with self._handles.interruptible_by(0):
+            with SuspendedDeadline(), self._handles.interruptible_by(0):
                 await self.append(await self._inodes.get(number), part.data, durable=False)
         except DwError as error:
             self._record_failure(number, error)

@@ -45,6 +45,7 @@ from dwfs.cache.inodes import CacheCounters
 from dwfs.cache.journal import Batch, Journal
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.replies import AGAIN_MAX, DaemonFault, expect, is_retryable
 from dwfs.client.tracing import TRACER
 from dwfs.client.waits import WaitRegistry
@@ -167,7 +168,7 @@ class Flusher:
             try:
                 sent = (self._seal if file.is_journaled else self._send_inline)(file, durable=durable)
                 if not (sent and file.idle):
-                    with self._waits.bounded(f"timed out flushing inode {number}"):
+                    with SuspendedDeadline(), self._waits.bounded(f"timed out flushing inode {number}"):
                         sent |= await self._send_file(file, durable=durable, early=early)
             finally:
                 self._dirty.release_hold(file)
@@ -178,7 +179,7 @@ class Flusher:
         """Flush the current dirty data of several files in shared batches. Raises as `flush_file` does."""
         files = [file for file in map(self._dirty.hold, numbers) if file is not None]
         try:
-            with self._waits.bounded("timed out flushing files"):
+            with SuspendedDeadline(), self._waits.bounded("timed out flushing files"):
                 self._journal.seal_all()
                 for inflight in self._dirty.plan_files(files):
                     self._start(partial(self._send, durable=False), inflight)
@@ -193,7 +194,7 @@ class Flusher:
         file = self._dirty.get(number)
         if file is None or not file.inflight_writes or (unless_journaled and file.is_all_journaled):
             return
-        with self._waits.bounded(f"timed out flushing inode {number}"):
+        with SuspendedDeadline(), self._waits.bounded(f"timed out flushing inode {number}"):
             await self._wait_for_completion(list(file.inflight_writes))
 
     async def drain(self) -> None:

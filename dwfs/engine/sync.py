@@ -13,6 +13,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.system.runtime.background import Attempt, run_loop
 from dwd.wire.messages import ALL_INODES, Barrier
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.waits import WaitRegistry
 from dwfs.engine.appends import Appender
 from dwfs.engine.flusher import Flusher
@@ -71,10 +72,11 @@ class MountSync:
         """
         for number in list(self._appender.unstored):
             await self._appender.wait_for_held(number)
-        with self._waits.bounded("timed out flushing the mount"):
+        with SuspendedDeadline(), self._waits.bounded("timed out flushing the mount"):
             await self._flusher.send_closed()
         unknown = self._client.unknown_outcomes
-        await self._client.call(Barrier(ALL_INODES))
+        with SuspendedDeadline():  # a barrier for each group
+            await self._client.call(Barrier(ALL_INODES))
         self._outcomes_confirmed = unknown
         reported, self._failures_reported = self._failures_reported, self._handles.failures
         if reported != self._failures_reported:

@@ -25,6 +25,7 @@ from dwd.statemachine.schema.file_commands import ReplaceEntry
 from dwd.system.runtime.background import Attempt, run_loop
 from dwd.wire.messages import CheckFences, FencesChanged, FenceStatus, ReportWriters, SetFence
 from dwfs.client.client import Client, NamespaceOperation
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.replies import expect
 
 _VERDICTS_MAX: Final = 10_000
@@ -70,7 +71,7 @@ class WriteFences:
             changed = self._changed
             stages = {await self._stage_of(number) for number in numbers if not partition_of(number)}
             if FenceStage.FROZEN in stages:
-                with trio.move_on_at(deadline):
+                with SuspendedDeadline(), trio.move_on_at(deadline):
                     await changed.wait()
             if changed.is_set():
                 continue

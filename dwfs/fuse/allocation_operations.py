@@ -1,6 +1,7 @@
 """The handlers of fallocate, lseek and copy_file_range, which arrive through the shim."""
 # ruff: noqa: FBT001  `answering` passes only positional arguments
 
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.engine.allocation import Allocation
 from dwfs.engine.auditor import Auditor
 from dwfs.fuse.errno_map import fuse_handler
@@ -27,20 +28,23 @@ class AllocationOperations:
         """Extend a file, punch a hole or zero a range."""
         mode, offset, length = arguments
         await self._authorize(fh)
-        await self._allocation.allocate(fh, mode, offset, length, privileged=privileged)
+        with SuspendedDeadline():
+            await self._allocation.allocate(fh, mode, offset, length, privileged=privileged)
 
     @fuse_handler
     async def lseek(self, fh: int, offset: int, whence: int) -> int:
         """Find the next data or hole."""
         await self._authorize(fh)
-        return await self._allocation.seek(fh, offset, whence)
+        with SuspendedDeadline():
+            return await self._allocation.seek(fh, offset, whence)
 
     @fuse_handler
     async def copy_file_range(self, fh: int, arguments: tuple[int, ...], privileged: bool) -> int:
         """Clone a range into `fh`. After EOPNOTSUPP, the kernel copies it with reads and writes."""
         offset, source_fh, source_offset, length = arguments
         await self._authorize(fh, source_fh)
-        return await self._allocation.clone(fh, offset, source_fh, source_offset, length, privileged=privileged)
+        with SuspendedDeadline():
+            return await self._allocation.clone(fh, offset, source_fh, source_offset, length, privileged=privileged)
 
     async def _authorize(self, *handles: int) -> None:
         for fh in handles if self._auditor.is_active else ():

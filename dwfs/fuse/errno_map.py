@@ -1,4 +1,4 @@
-"""The wrapper around every FUSE handler: errno mapping, metrics, tracing and task inspection.
+"""The wrapper around every FUSE handler: errno mapping, the deadline, metrics, tracing and task inspection.
 
 No other module raises FUSEError.
 """
@@ -9,16 +9,19 @@ import gc
 import inspect
 import logging
 from collections.abc import Callable, Coroutine
+from math import inf
 from time import perf_counter
 from types import FrameType
 from typing import Final, ParamSpec, TypeAlias, TypeVar, cast
 
 import pyfuse3
 import trio
+from trio.lowlevel import current_task
 
 from dwd.model.errors import DwError, NamespaceRefusal, NoSpace
 from dwfs.cache.kernel_names import FIRST_ALIAS
 from dwfs.client.fd_poller import REQUESTS
+from dwfs.client.operation_deadlines import DEADLINES
 from dwfs.client.replies import DaemonFault
 from dwfs.client.tracing import KEPT, PLAIN_S, TRACER
 from dwfs.client.waits import Interrupted
@@ -66,11 +69,15 @@ def fuse_handler(handler: _Handler[_Parameters, _Result]) -> _Handler[_Parameter
         else:
             meter.left -= 1
             began = REQUESTS.last
+        task = current_task()
+        DEADLINES[task] = inf
         try:
             result = await handler(*args)  # type: ignore[call-arg, arg-type]
         except DwError as error:
             _end(meter, args, began, error)
             raise pyfuse3.FUSEError(errno_of(error)) from None
+        finally:
+            DEADLINES.pop(task, None)
         if perf_counter() - began < REQUESTS.plain_s:
             meter.plain += 1
             return result
@@ -94,7 +101,7 @@ def _end(meter: Meter, arguments: _Arguments, began: float, error: DwError | Non
     meter.record(thread, elapsed_s)
     if elapsed_s >= SLOW_S:
         slow = _slow_operation(meter.operation, arguments, thread, (began, began + elapsed_s), failure)
-        SLOW_OP_HISTORY.was_slow(trio.lowlevel.current_task(), slow)
+        SLOW_OP_HISTORY.was_slow(current_task(), slow)
     TRACER.end(meter.operation, elapsed_s, failure)
 
 

@@ -16,7 +16,7 @@ from typing import Final, cast
 import pyfuse3
 import trio
 
-from dwd.model.errors import DwError, NamespaceRefusal
+from dwd.model.errors import DwError, NamespaceRefusal, Unreachable
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import NAME_BYTES_MAX
@@ -30,6 +30,7 @@ from dwfs.cache.kernel_names import FIRST_ALIAS, Name
 from dwfs.cache.pages import DOT_DOT_COOKIE
 from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
 from dwfs.client.fd_poller import REQUESTS
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.engine.assembly import Engine
 from dwfs.engine.files import MAPPED
 from dwfs.engine.kernel_cache import Listing
@@ -41,6 +42,7 @@ from dwfs.fuse.errno_map import fuse_handler
 from dwfs.fuse.mount_origin import Origins
 from dwfs.fuse.node_ids import NodeIds
 from dwfs.fuse.open_permissions import check_open
+from dwfs.fuse.repeated_reads import RepeatedReads
 from dwfs.fuse.snapshot_access import MountedSnapshot, wanted_by
 from dwfs.fuse.snapshot_operations import FIRST_SNAPSHOT_HANDLE, FIRST_SNAPSHOT_NODE, SnapshotOperations
 from dwfs.fuse.squashed_user import SquashedUser
@@ -70,6 +72,7 @@ class Operations(pyfuse3.Operations):
         self._engine = engine
         self._namespace = engine.namespace
         self._files = engine.files
+        self._repeated_reads = RepeatedReads()
         self._callers = engine.handles.callers
         self._directories = engine.directories
         self._orphans = engine.orphans
@@ -422,11 +425,17 @@ class Operations(pyfuse3.Operations):
     @fuse_handler
     async def read(self, fh: pyfuse3.FileHandleT, off: int, size: int) -> bytes:
         """Read file data. pyfuse3 accepts any buffer, despite its type stubs."""
-        if fh >= FIRST_SNAPSHOT_HANDLE:
-            return cast("bytes", await self.snapshots.read(fh, off, size))
-        if self._auditor.is_active:
-            await self._auditor.use(fh)
-        data = await self._files.read(fh, off, size)
+        is_repeated = self._repeated_reads.failed and self._repeated_reads.shorten(fh, off)
+        try:
+            if fh >= FIRST_SNAPSHOT_HANDLE:
+                return cast("bytes", await self.snapshots.read(fh, off, size))
+            if self._auditor.is_active:
+                await self._auditor.use(fh)
+            data = await self._files.read(fh, off, size)
+        except Unreachable:
+            if not is_repeated:
+                self._repeated_reads.timed_out(fh, off, size)
+            raise
         self.traffic.read += len(data)
         return cast("bytes", data)
 
@@ -439,7 +448,11 @@ class Operations(pyfuse3.Operations):
         try:
             if self._auditor.is_active:
                 await self._auditor.use(fh)
-            taken = await self._files.write(fh, off, buf, flags, thread)
+            if flags == MAPPED:
+                with SuspendedDeadline():
+                    taken = await self._files.write(fh, off, buf, flags, thread)
+            else:
+                taken = await self._files.write(fh, off, buf, flags, thread)
         finally:
             del self._callers[task]
         self.traffic.written += taken

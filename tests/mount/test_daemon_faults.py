@@ -34,7 +34,6 @@ _SUCCEEDS: Final = {"done"}
 _LOST: Final = (
     r"bytes of inode (\d+), which has no open handle to report the error to: (?:No space left|Input/output error)"
 )
-_ALL_PROBES: Final[list[SyscallProbe]] = []  # on the volume that all fault cases share
 
 CASES: Final[dict[str, tuple[DaemonFault, set[str]]]] = {
     "stopped": (daemon_faults.stopped, _FAILS),
@@ -57,16 +56,15 @@ def mount_with_short_timeout(volumes: Callable[[], Volume]) -> Volume:
 
 @pytest.fixture(scope="module", name="shared_volume")
 def mount_for_all_faults(unmounted: Volume) -> Volume:
-    """One mount for all fault cases in turn. It must survive them all without losing data."""
+    """One volume for all fault cases in turn. It must survive them all without losing data."""
     unmounted.mount("-o", f"timeout={_TIMEOUT_S:.0f}")
     return unmounted
 
 
 @pytest.fixture
-def probes(shared_volume: Volume) -> Iterator[list[SyscallProbe]]:
+def probes(case: str, shared_volume: Volume) -> Iterator[list[SyscallProbe]]:
     """A full set of probes, ready to start."""
-    made = create_probes(shared_volume.path, f"a{len(_ALL_PROBES)}")
-    _ALL_PROBES.extend(made)
+    made = create_probes(shared_volume.path, case.replace(" ", "-"))
     yield made
     for probe in made:
         probe.leave()
@@ -96,24 +94,19 @@ def _works(volume: Volume) -> bool:
 def test_no_call_hangs_during_a_fault_and_the_mount_recovers(
     case: str, shared_volume: Volume, probes: list[SyscallProbe]
 ) -> None:
-    """Each call succeeds or fails with EIO within its timeout, and killed callers exit within seconds."""
+    """Each call succeeds or fails with EIO within its timeout, killed callers exit, and no data is lost."""
     if case == "out of memory" and not can_limit_memory():
         pytest.skip("requires root and the cgroup memory controller")
     fault, allowed = CASES[case]
     if "memory" in case:
         shared_volume.announce(r"ERROR|Traceback|Exception ignored")  # a daemon that runs out of memory logs errors
-    timeouts = 5 if allowed >= _SUCCEEDS else 1  # each time that the daemon resumes replying, the timeout starts again
     with fault(shared_volume):
-        assert_probes_finish(case, probes, allowed, timeouts * _TIMEOUT_S)
+        assert_probes_finish(case, probes, allowed, _TIMEOUT_S)
     wait_until(lambda: _works(shared_volume), "it works again", time_limit(20))
     assert damaged_probe_files(probes) == []
     assert shared_volume.request("status")["mounts"][0]["pid"] == shared_volume.pid, "it is the same mount"
-
-
-def test_no_fault_has_lost_data(shared_volume: Volume) -> None:
-    """Checks the cases above through a new mount."""
-    shared_volume.remount("-o", "timeout=60")
-    assert damaged_probe_files(_ALL_PROBES) == []
+    shared_volume.remount("-o", f"timeout={_TIMEOUT_S:.0f}")
+    assert damaged_probe_files(probes) == [], "the data is in the daemon, and not only in the mount's caches"
     shared_volume.assert_fsck_clean()
 
 
@@ -122,9 +115,13 @@ def test_a_signal_interrupts_a_blocked_call(volume: Volume) -> None:
     probes = create_probes(volume.path, "a")
     with daemon_faults.stopped(volume):
         start_probes(probes)
-        ends = {(probe.kind, probe.killed_by): probe.end(KILLED_S_MAX + SLACK_S) for probe in probes if probe.killed_by}
+        ends = {
+            (probe.kind, probe.killed_by): probe.end(time_limit(KILLED_S_MAX + SLACK_S))
+            for probe in probes
+            if probe.killed_by
+        }
     assert {outcome for (kind, _), (outcome, _) in ends.items() if kind in {"write", "fsync"}} == {"killed"}
-    assert max(seconds for _, seconds in ends.values()) < KILLED_S_MAX + SLACK_S
+    assert max(seconds for _, seconds in ends.values()) < time_limit(KILLED_S_MAX + SLACK_S)
     assert {probe.end(30)[0] for probe in probes if not probe.killed_by} == {"done"}
     assert damaged_probe_files(probes) == []
 
@@ -174,7 +171,7 @@ def _reports_loss(path: Path) -> bool:
 def test_unreadable_bricks_cause_eio_and_the_data_returns_afterward(variant: str, disk: tuple[Volume, Path]) -> None:
     """Every brick read takes 30 s or fails. Readers get EIO, other calls work, and stored data is intact later.
 
-    The kernel sends a read twice, first with readahead and then without, so it waits for two timeouts. Failing bricks
+    The kernel sends a read twice, first with readahead and then without, which adds two seconds. Failing bricks
     get no new data; when none is left, a writer gets EIO or ENOSPC. A writer that was killed or had closed the file
     cannot get the error. In that case it is logged, and reported once by the next fsync of the file.
     """
@@ -185,14 +182,14 @@ def test_unreadable_bricks_cause_eio_and_the_data_returns_afterward(variant: str
         volume.announce(_LOST)
     fault.write_text(variant)
     allowed = _SUCCEEDS | _FAILS | ({"ENOSPC"} if variant == "eio" else set())
-    assert_probes_finish(f"all bricks: {variant}", probes, allowed, 2 * _TIMEOUT_S)
+    assert_probes_finish(f"all bricks: {variant}", probes, allowed, _TIMEOUT_S + 2)
     fault.unlink()
-    wait_until(lambda: _works(volume), "it works again", 20)
+    wait_until(lambda: _works(volume), "it works again", time_limit(20))
     assert damaged_probe_files(probes, kept=variant == "hang") == []
     files = [probe.directory / "dirty" for probe in probes]
     reported = {path.stat().st_ino for path in files if _reports_loss(path)}
     assert {int(number) for log in volume.logs().values() for number in re.findall(_LOST, log)} <= reported
-    wait_until(lambda: not any(_reports_loss(path) for path in files), "every loss has been reported", 20)
+    wait_until(lambda: not any(_reports_loss(path) for path in files), "every loss has been reported", time_limit(20))
 
 
 def _all_fail(volume: Volume, call: Callable[[int], object], arguments: Sequence[int]) -> float:
@@ -220,8 +217,8 @@ def test_requests_beyond_the_worker_limit_do_not_time_out_in_series(short_timeou
     sys.stdout.write(
         f"| 250 lookups in one directory, stopped | {_TIMEOUT_S + 4 + SLACK_S:.0f} s | {took:.1f} s | | 0 |\n"
     )
-    assert took < _TIMEOUT_S + 2 * 2 + SLACK_S
-    wait_until(lambda: _works(short_timeout), "it works again", 20)
+    assert took < time_limit(_TIMEOUT_S + 2 * 2 + SLACK_S)
+    wait_until(lambda: _works(short_timeout), "it works again", time_limit(20))
 
 
 def _append_durably(descriptor: int) -> None:
@@ -236,10 +233,12 @@ def test_concurrent_fsyncs_of_one_file_do_not_time_out_in_series(short_timeout: 
     with ExitStack() as files:
         opened = [files.enter_context((short_timeout.path / "shared").open("ab")).fileno() for _ in range(12)]
         took = _all_fail(short_timeout, _append_durably, opened)
-        wait_until(lambda: _replies(short_timeout), "the mount hears from the daemon, so that close succeeds", 20)
+        wait_until(
+            lambda: _replies(short_timeout), "the mount hears from the daemon, so that close succeeds", time_limit(20)
+        )
     sys.stdout.write(f"| 12 fsyncs of one file, stopped | {_TIMEOUT_S + 5 + SLACK_S:.0f} s | {took:.1f} s | | 0 |\n")
-    assert took < _TIMEOUT_S + 5 + SLACK_S
-    wait_until(lambda: _works(short_timeout), "it works again", 20)
+    assert took < time_limit(_TIMEOUT_S + 5 + SLACK_S)
+    wait_until(lambda: _works(short_timeout), "it works again", time_limit(20))
     assert (short_timeout.path / "shared").read_bytes() == b"a" + 12 * b"b"
 
 
@@ -260,7 +259,7 @@ def test_sigkill_interrupts_a_blocked_call_and_a_caught_alarm_does_not(volume: V
                 timed.wait(7)
             assert child.poll() is None, "it waits for the daemon"
             child.kill()
-            assert child.wait(KILLED_S_MAX + SLACK_S) == -signal.SIGKILL
+            assert child.wait(time_limit(KILLED_S_MAX + SLACK_S)) == -signal.SIGKILL
         assert timed.wait(30) == 0
 
 
@@ -302,9 +301,9 @@ def test_a_lazy_umount_does_not_wait_for_the_daemon(variant: tuple[str, ...], sh
         took = time.monotonic() - began
         assert not path.is_mount()
         probe.signal()
-        assert probe.end(2 * _TIMEOUT_S)[0] in {"killed", "EIO"}
+        assert probe.end(time_limit(2 * _TIMEOUT_S))[0] in {"killed", "EIO"}
     sys.stdout.write(f"| {' '.join(variant)}, stopped | | {took:.1f} s | | 0 |\n")
-    assert took < 4 * SLACK_S, "this allows for program startup on a busy machine"
+    assert took < time_limit(4 * SLACK_S), "this allows for program startup on a busy machine"
     wait_until_ended(mount.pid, 30)
     short_timeout.mounts.clear()
     assert (short_timeout.mount() / "kept").read_bytes() == b"written before the trouble"
@@ -328,14 +327,14 @@ def test_umount_waits_for_buffered_data_and_can_be_interrupted(short_timeout: Vo
             stderr=subprocess.DEVNULL,
             preexec_fn=_restore_default_sigint,  # noqa: PLW1509
         )
-        wait_until(lambda: not mount.path.is_mount(), "it is unmounted", 20)
+        wait_until(lambda: not mount.path.is_mount(), "it is unmounted", time_limit(20))
         with pytest.raises(subprocess.TimeoutExpired):
             umount.wait(1)
         umount.send_signal(signal.SIGINT)
-        assert umount.wait(KILLED_S_MAX + SLACK_S) != 0
+        assert umount.wait(time_limit(KILLED_S_MAX + SLACK_S)) != 0
     wait_until_ended(mount.pid, 30)
     short_timeout.mounts.clear()
     assert (short_timeout.mount() / "kept").read_bytes() == b"written before the trouble"
     dwfs("umount", mount.path)
-    wait_until_ended(short_timeout.pid, 10)
+    wait_until_ended(short_timeout.pid, time_limit(10))
     short_timeout.mounts.clear()
