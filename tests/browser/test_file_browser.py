@@ -70,6 +70,7 @@ def test_files_are_uploaded_and_downloaded(site, home_dir, page):
     assert (directory / "unlisted.bin").read_bytes() == large
 
 
+@pytest.mark.long
 def test_entries_are_renamed_and_deleted(site, home_dir, page):
     directory = home_dir / "reports"
     directory.mkdir()
@@ -222,6 +223,7 @@ def test_a_download_that_fails_after_its_check_is_reported(site, home_dir, page)
     assert list(page.downloads.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_wrong_or_revoked_token_is_refused(site, page):
     page.sign_in("wrong")
     page.expect("#error", "Could not sign in")
@@ -236,6 +238,7 @@ def test_a_wrong_or_revoked_token_is_refused(site, page):
     assert page.browser.value("sessionStorage.length") == 0
 
 
+@pytest.mark.long
 def test_the_download_route_checks_permissions_itself(site, home_dir):
     durably(home_dir / "page.html", b"<p>")
     os.chown(home_dir / "page.html", site.alice.uid, site.alice.uid)
@@ -311,6 +314,7 @@ def test_several_entries_are_downloaded_moved_and_deleted(site, home_dir, page):
     assert os.listdir(home_dir) == ["keep"]
 
 
+@pytest.mark.long
 def test_previews_never_run_content(site, home_dir, page):
     script = "<svg onload='sessionStorage.clear()'><script>sessionStorage.clear()</script></svg>"
     cases = {
@@ -336,6 +340,7 @@ def test_previews_never_run_content(site, home_dir, page):
     assert page.browser.value("sessionStorage.length") == 1
 
 
+@pytest.mark.long
 def test_a_link_serves_one_file_until_it_expires_or_its_issuer_is_removed(site, home_dir, page):
     def get(href):
         return site.gateway.request(None, "GET", href)

@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow]
 _FAILOVER_S_MAX: Final = 20.0  # below the mount's timeout of 30 s; 1 to 2 on an idle machine
 
 
+@pytest.mark.long
 def test_all_mounts_see_one_namespace(three_nodes: Cluster) -> None:
     """Closed files and committed metadata changes are visible on every other mount."""
     path, second, last = (machine.mount() for machine in three_nodes.machines)

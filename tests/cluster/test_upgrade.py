@@ -144,6 +144,7 @@ def test_a_single_node_rolls_back_until_finalized(
     _assert_refused(release, data, "fsck")
 
 
+@pytest.mark.long
 def test_a_new_volume_starts_at_the_newest_version(release: Release, daemon: Daemon) -> None:
     """The release refuses it even if it was never flushed."""
     daemon.start()

@@ -105,6 +105,7 @@ def test_a_wrong_key_changes_nothing(volumes, key, other_key, tmp_path):
     assert_files(volume.mount("--key-file", tmp_path / "moved"), files)
 
 
+@pytest.mark.long
 def test_a_bad_key_creates_nothing(tmp_path, key):
     assert "cannot read" in refusal(serve(tmp_path / "data", "--key-file", tmp_path / "absent"))
     shutil.copy(key, tmp_path / "data/dwd.log.1")
@@ -169,6 +170,7 @@ def test_a_backup_is_verified_without_the_key_and_drilled_with_it(volumes, key, 
     assert "no key was given" in elsewhere["warnings"][0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_compressed_data_is_smaller_and_survives_lost_bricks(volumes, key, encrypted):
     volume, rng = volumes(), random.Random(1)

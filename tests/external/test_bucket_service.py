@@ -83,6 +83,7 @@ def test_streams_use_few_requests_and_the_cache(proxy, url, volumes):
     assert proxy.counts.total() - before <= 1, "a disk is probed every second, but a bucket must not be"
 
 
+@pytest.mark.long
 def test_a_short_outage_is_waited_out(proxy, url, volumes):
     volume, old, new = create_volume(volumes, url, "cache_mib = 0"), os.urandom(3 * MIB), os.urandom(20 * MIB)
     volume.announce("BUCKET_UNAVAILABLE")

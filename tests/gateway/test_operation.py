@@ -101,6 +101,7 @@ def test_one_gateway_replaces_another_without_a_failed_request(site, home_dir, g
     assert new.metric("dwfs_gateway_requests_total", method="PUT") > 0
 
 
+@pytest.mark.long
 def test_slow_oversized_malformed_and_excess_requests_are_refused(site, home_dir, gateways):
     options = ("--client-timeout", "1s", "--max-upload", "1 MiB", "--rate-limit", "5")
     gateway, url = gateways(site.volume.data, *options), url_of(f"{home_dir.name}/file")

@@ -40,6 +40,7 @@ def test_a_durable_store_is_synced_before_its_reply(daemon: Daemon) -> None:
     assert last["log.synced_records"] > after["log.records"]
 
 
+@pytest.mark.long
 def test_a_barrier_never_waits_for_the_next_change(daemon: Daemon) -> None:
     """This holds even if a state store flush syncs the log at that moment, and no further sync follows."""
     client = daemon.client()
@@ -88,6 +89,7 @@ def test_the_log_is_fdatasynced_before_the_reply_is_sent(make_daemon: MakeDaemon
     assert daemon.running.wait(HANG_S) == 0
 
 
+@pytest.mark.long
 def test_concurrent_barriers_share_syncs(daemon: Daemon) -> None:
     """Group commit: a hundred barriers at once cost a few syncs."""
     client = daemon.client()
@@ -100,6 +102,7 @@ def test_concurrent_barriers_share_syncs(daemon: Daemon) -> None:
     assert daemon.statistics()["log.syncs"] - before < 40
 
 
+@pytest.mark.long
 def test_a_pipelined_barrier_and_durable_store_both_complete(daemon: Daemon) -> None:
     """The replies may arrive in either order."""
     client = daemon.client()

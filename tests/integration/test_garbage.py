@@ -16,6 +16,7 @@ from tests.integration.mount_client import MountClient
 from tests.mount.volume import run_admin_command
 
 
+@pytest.mark.long
 def test_an_open_unlinked_file_survives_a_daemon_kill(daemon: Daemon) -> None:
     """The data is readable until the mount releases it. Then the file is reaped and its shards are removed."""
     client = daemon.client()
@@ -68,6 +69,7 @@ def pack(client: MountClient, numbers: Sequence[InodeNumber], payload: bytes, si
     client.call(Store(client.number(), RequestNumber(0), files, durable=False), payload)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_half_dead_segments_are_compacted(daemon: Daemon) -> None:
     """After most small files in shared segments are overwritten, the rest are compacted without data loss."""

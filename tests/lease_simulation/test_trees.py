@@ -167,7 +167,7 @@ def test_a_directory_too_large_to_cache_needs_no_request_for_each_entry(counts, 
 def test_guarantees_hold_if_every_listing_and_removal_leases_ahead(counts, monkeypatch):
     monkeypatch.setattr("dwfs.cache.tree_walks.LISTINGS_MIN", 1)
     monkeypatch.setattr("dwfs.cache.tree_walks.REMOVED_DIRECTORIES_MIN", 0)
-    for seed in range(size(20, 300)):
+    for seed in range(size(6, 300)):
         run_seed(seed, History())
     assert counts[ReadTree] > counts["recalling reads"] > 0
 

@@ -242,6 +242,7 @@ def test_concurrent_fsyncs_of_one_file_do_not_time_out_in_series(short_timeout: 
     assert (short_timeout.path / "shared").read_bytes() == b"a" + 12 * b"b"
 
 
+@pytest.mark.long
 def test_sigkill_interrupts_a_blocked_call_and_a_caught_alarm_does_not(volume: Volume) -> None:
     """The killed process writes to an inherited descriptor. The other one, like PostgreSQL, does not retry EINTR."""
     script = (

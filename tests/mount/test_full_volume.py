@@ -158,6 +158,7 @@ def test_filling_with_small_files_returns_enospc_and_recovers(small: Volume) -> 
     small.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_the_trash_counts_as_free_space_and_gives_up_its_oldest_files(small):
     small.request("trash set", "--days", "1")
     initial, piece = _available(small), os.urandom(20 * MIB)

@@ -34,6 +34,7 @@ def _mounts(volume: Volume) -> dict[str, int]:
     return {mount["label"]: mount["pid"] for mount in volume.request("status")["mounts"]}
 
 
+@pytest.mark.long
 def test_umount_flushes_everything(volume: Volume) -> None:
     """Data that was never fsynced survives both `dwfs umount` and a plain umount(8)."""
     content = {f"file{number}": os.urandom(number * 997) for number in range(size(60, 200))}
@@ -142,6 +143,7 @@ def test_strict_access_times(volumes: Callable[[], Volume]) -> None:
         assert path.stat().st_atime_ns > before
 
 
+@pytest.mark.long
 def test_read_only(volume: Volume) -> None:
     """With -o ro everything is readable and nothing changes, including access times."""
     path = volume.path / "file"

@@ -108,6 +108,7 @@ def test_a_moved_directory_can_be_changed_renamed_and_removed(site):
     (site.a / renamed.name).mkdir()
 
 
+@pytest.mark.long
 def test_open_files_locks_and_unflushed_writes_survive_a_move(site):
     path_a, path_b = site.a / "busy", site.b / "busy"
     path_a.mkdir()
@@ -133,6 +134,7 @@ def test_open_files_locks_and_unflushed_writes_survive_a_move(site):
     wait_until(is_reclaimed, "the new group reclaims the deleted file")
 
 
+@pytest.mark.long
 def test_a_client_only_mount_reaches_the_groups_through_its_node(site, tmp_path):
     token = add_user(site.node.data, "remote", 0, "--role", "admin").token
     dwfs("mount", "--server", site.cluster.machines[2].address, "--token", token, tmp_path)
@@ -145,6 +147,7 @@ def test_a_client_only_mount_reaches_the_groups_through_its_node(site, tmp_path)
     assert digests(site.a / name) == written
 
 
+@pytest.mark.long
 def test_a_scope_holds_in_another_group_and_through_a_move(site, tmp_path):
     own, outside = populate(site.a / "scoped"), populate(site.a / site.moved() / "private")
     token = add_user(site.node.data, "scoped", 1, "--role", "mount", "--path", "/t/scoped").token

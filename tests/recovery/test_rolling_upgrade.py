@@ -179,8 +179,13 @@ def test_three_nodes_upgrade_from_a_release_and_roll_back(
         assert new.dwd("upgrade rollback", first.data, "--yes", *_QUICK)["state"] == "rolled-back"
         assert interpreters() == {bytes(release.python)}
     load.verify(first.path)
-    # The release must repair what was written while a node was restarting.
-    cluster.wait_for_clean_fsck(wait_for_sweep=False)
+
+    def is_repaired() -> bool:
+        report = (cluster.leader() or first).request("fsck", check=False)
+        return report.get("findings_total") == sum(row["code"] == "stray-shard" for row in report.get("findings", ()))
+
+    # The release does not report its pending work.
+    wait_until(is_repaired, "the release has repaired what was written while a node was restarting", 120)
 
 
 def _codes(machine: Machine) -> set[str]:

@@ -80,6 +80,7 @@ def test_an_fstab_line_creates_nothing_and_can_be_repeated(volumes):
     assert (json.loads(done.stdout)["created"], done.stderr, "nosuid" in flags(second)) == (False, "", False)
 
 
+@pytest.mark.long
 def test_a_restart_on_an_emptied_directory_creates_no_volume(volumes):
     volume = volumes()
     volume.announce("cannot reconnect|contains no volume")

@@ -17,7 +17,7 @@ from tests.harness.versions import create_baseline_volume
 from tests.mount.volume import durably, dwd, run, wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def assert_standalone(node: Machine) -> None:
@@ -36,7 +36,6 @@ def error_of(node: Machine, command: str, *arguments: str) -> str:
     return message
 
 
-@pytest.mark.long
 def test_a_token_changes_nothing_until_it_admits_a_region(sites: Callable[[str], Site]) -> None:
     east, west = sites("east"), sites("west")
     durably(east.mount() / "file")
@@ -77,7 +76,6 @@ def test_removing_the_last_other_region_restores_all_features(two: tuple[Site, S
     assert [site.request("fsck")["findings_total"] for site in two] == [0, 0]
 
 
-@pytest.mark.long
 def test_requests_that_wait_for_the_last_other_region_complete_when_it_is_removed(two: tuple[Site, Site]) -> None:
     east, west = two
     durably(east.mount() / "file", b"content")
@@ -93,7 +91,6 @@ def test_requests_that_wait_for_the_last_other_region_complete_when_it_is_remove
         assert (write.result(), read.result()) == (None, b"content")
 
 
-@pytest.mark.long
 def test_a_cluster_leaves_its_group_and_founds_another(
     clusters: Callable[[], Cluster],  # noqa: F811
     sites: Callable[[str], Site],
@@ -112,7 +109,6 @@ def test_a_cluster_leaves_its_group_and_founds_another(
     assert wait_until_same(follower.path, north.mount()).keys() == {"allocated", "file", "later"}
 
 
-@pytest.mark.long
 def test_a_region_that_is_already_alone_leaves_when_the_upgrade_is_finalized(sites: Callable[..., Site]) -> None:
     east, west = sites("east", prepare=create_baseline_volume), sites("west")
     west.enter(east)
@@ -123,7 +119,6 @@ def test_a_region_that_is_already_alone_leaves_when_the_upgrade_is_finalized(sit
     assert_standalone(east)
 
 
-@pytest.mark.long
 def test_a_primary_that_lost_its_log_is_detached(two: tuple[Site, Site]) -> None:
     east, west = two
     west.request("region pause", "home")
@@ -147,7 +142,6 @@ def test_a_primary_that_lost_its_log_is_detached(two: tuple[Site, Site]) -> None
     assert os.listdir(west.mount()) == []
 
 
-@pytest.mark.long
 def test_the_survivor_of_a_cluster_is_detached(
     clusters: Callable[[], Cluster],  # noqa: F811
     sites: Callable[[str], Site],
@@ -169,7 +163,6 @@ def test_the_survivor_of_a_cluster_is_detached(
     assert_standalone(survivor)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("has_copies", [True, False])
 def test_a_primary_restored_from_mirrors_resumes_or_names_the_remedy(
     sites: Callable[..., Site], *, has_copies: bool
@@ -213,7 +206,6 @@ def inodes(mount: Path) -> int:
     return status.f_files - status.f_ffree
 
 
-@pytest.mark.long
 def test_an_upload_leaves_no_file_when_its_region_is_demoted(two: tuple[Site, Site], tmp_path: Path) -> None:
     east, west = two
     user, replica = add_user(east.data, "root", 0), west.mount()
@@ -234,7 +226,6 @@ def test_an_upload_leaves_no_file_when_its_region_is_demoted(two: tuple[Site, Si
     assert wait_until_same(replica, east.mount()) == {}
 
 
-@pytest.mark.long
 def test_a_snapshot_of_remote_files_needs_the_cluster_version_that_keeps_them(
     sites: Callable[..., Site], tmp_path: Path
 ) -> None:

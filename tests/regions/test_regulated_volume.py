@@ -8,7 +8,6 @@ import pytest
 
 from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
 from tests.gateway.harness import add_user
-from tests.harness.time_limits import time_limit
 from tests.mount.sparse_cases import assert_errno
 from tests.mount.volume import durably, dwd, umount, wait_until
 from tests.recovery.security_settings import new_key, profiles
@@ -42,7 +41,7 @@ def test_the_hold_binds_root_and_the_same_user_reads_after_the_primary_is_destro
         shutil.rmtree(directory)
     west.request("region promote", "--force")
 
-    wait_until_counted(west, time_limit(1))
+    wait_until_counted(west, 1)
     ward = mount(west.address, "--token", token).path
     assert (ward / "chart").read_bytes() == RECORD
     assert "/ward/chart" in str(west.request("audit ls", "--user", "nurse"))

@@ -15,7 +15,6 @@ from dwd.model.invariants import InvariantViolated
 from dwd.model.limits import BLOCK_BYTES, SEGMENT_BYTES_MAX
 from dwd.model.protection import PROFILES, Protection, parse_protection
 from dwd.model.units import MIB
-from tests.harness.sizes import size
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 NAMES = [profile.name for profile in PROFILES]
@@ -122,7 +121,7 @@ def test_every_profile_recovers_segments_of_boundary_sizes(protection: Protectio
         recover_segment(protection, size, range(protection.m))
 
 
-@settings(max_examples=size(20, 60))
+@settings(max_examples=60)
 @given(protection=st.sampled_from(PROFILES), data=st.data())
 def test_segments_of_every_size_survive_the_loss_of_any_m(protection: Protection, data: st.DataObject) -> None:
     """Both boundary sizes and random ones are tried."""
@@ -132,7 +131,7 @@ def test_segments_of_every_size_survive_the_loss_of_any_m(protection: Protection
     recover_segment(protection, size, data.draw(st.sets(st.integers(0, protection.width - 1), max_size=protection.m)))
 
 
-@settings(derandomize=True, deadline=None, max_examples=size(50, 150))
+@settings(derandomize=True, deadline=None, max_examples=150)
 @given(
     profile=st.sampled_from([(1, 0), (1, 1), (1, 2), (2, 1), (3, 0), (4, 2), (5, 3), (16, 4)]),
     length=st.one_of(st.integers(0, 300), st.sampled_from([511, 512, 513, 16383, 16384, 16385])),
