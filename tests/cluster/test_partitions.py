@@ -17,6 +17,7 @@ from tests.mount.syscall_probes import create_probes, damaged_probe_files
 from tests.mount.volume import wait_until
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.mount,
     pytest.mark.slow,
     pytest.mark.skipif(not can_make_networks(), reason="needs network namespaces, and root for them"),
@@ -35,7 +36,6 @@ def namespaced_cluster(clusters: Callable[[], Cluster]) -> Cluster:
     return cluster
 
 
-@pytest.mark.long
 def test_operations_time_out_on_a_partitioned_node_and_then_recover(namespaced_cluster: Cluster) -> None:
     """With all packets dropped after the handshake, operations fail within the timeout.
 

@@ -17,12 +17,13 @@ from dwd.system.net.s3 import S3Bucket
 from tests.contract import brick_rules
 from tests.harness.external import keys_below, new_prefix
 from tests.harness.s3_server import BUCKET, SERVERS, s3_server
+from tests.harness.sizes import sampled
 from tests.unit.storage.bricks.io.brick import INDEX, OTHER, SEGMENT, VOLUME, shards
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module", params=SERVERS)
+@pytest.fixture(scope="module", params=sampled(SERVERS, len(SERVERS)))
 def bucket(request, tmp_path_factory):
     with s3_server(tmp_path_factory.mktemp("s3"), request.param) as variables, pytest.MonkeyPatch.context() as patch:
         for name, value in variables.items():

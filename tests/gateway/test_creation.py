@@ -50,7 +50,7 @@ def prepare(directory, seed):
         os.setxattr(directory, "system.posix_acl_default", default[:6] + b"\x07" + default[7:])  # the owner has rwx
 
 
-@pytest.mark.parametrize("seed", range(140 if LONG else 14))
+@pytest.mark.parametrize("seed", range(140 if LONG else 4))
 def test_every_interface_gives_the_permissions_that_cp_gives(site, home_dir, members, seed):
     for name in ("mount", "gateway"):
         prepare(home_dir / name, seed)

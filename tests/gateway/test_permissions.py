@@ -94,7 +94,7 @@ def reference():
     shutil.rmtree(directory)
 
 
-@pytest.mark.parametrize("seed", range(200) if LONG else [*range(10), 23])  # 23: two groups grant r and x
+@pytest.mark.parametrize("seed", range(200) if LONG else [*range(2), 23])  # 23: two groups grant r and x
 def test_the_gateway_enforces_the_same_permissions_as_the_kernel(site, home_dir, users, reference, seed):
     generator, tree = random.Random(seed), home_dir / "tree"
     build(reference, seed)

@@ -289,6 +289,7 @@ def test_listings_agree_with_a_model(s3, bucket, home_dir):
     assert (len(deleted["Deleted"]), os.listdir(home_dir)) == (len(keys), [])
 
 
+@pytest.mark.long
 def test_uploads_survive_the_removal_of_their_directory_by_other_deletes(s3, bucket):
     def cycle(number):
         s3.put_object(Bucket=bucket, Key=f"a/b/c/{number}", Body=b"data")

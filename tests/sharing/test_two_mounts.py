@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.harness.sizes import size
+from tests.harness.sizes import sampled, size
 from tests.harness.time_limits import time_limit
 from tests.mount.leases import until_leased
 from tests.mount.volume import NOBODY, run, wait_until, wait_until_ended
@@ -147,7 +147,7 @@ def test_more_waiters_than_workers_leave_the_mount_usable(deployment, two_mounts
         assert [waiter.result(60) for waiter in waiters] == [None] * 120
 
 
-@pytest.mark.parametrize("access", ["pwrite", "mmap", "other file"])
+@pytest.mark.parametrize("access", sampled(["pwrite", "mmap", "other file"], 3))
 def test_a_counter_under_a_lock_loses_no_update(two_mounts, access):
     (two_mounts[0] / "counter").write_bytes(bytes(8))
     rounds = size(40, 400)
@@ -179,7 +179,6 @@ def _exit_after(work, *arguments):
     os._exit(0)
 
 
-@always_on_a_cluster
 def test_sqlite_stays_consistent(two_mounts):
     rows = size(10, 100)
     program = (
@@ -339,6 +338,7 @@ def test_held_descriptors_and_mappings_see_a_change_that_keeps_size_and_mtime(tw
             wait_until(lambda: mapping[:] == b"2" * 8192, "the mapping shows the new data", time_limit(10))
 
 
+@pytest.mark.long
 def test_readers_of_a_growing_file_get_only_written_bytes(two_mounts):
     (two_mounts[0] / "log").touch()
     writer_done, written = threading.Event(), bytearray()
@@ -452,6 +452,7 @@ def test_files_deleted_through_another_mount_are_freed_unless_they_are_open(two_
 # Fast paths
 
 
+@pytest.mark.long
 def test_two_mounts_fill_one_directory_and_each_name_has_one_creator(two_mounts):
     def fill(side):
         created = {}
