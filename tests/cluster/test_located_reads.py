@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.remote_mounts import add_user, counters, mount  # noqa: F401  fixture
 from tests.mount.volume import durably, wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 
 def sent_bytes(machines):

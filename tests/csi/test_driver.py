@@ -15,7 +15,7 @@ from dwfs.csi.volumes import Volumes
 from tests.csi.harness import SHARED, Host, capability, client_of, users_of
 from tests.mount.volume import durably, dwfs, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.long, pytest.mark.real_exec]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.real_exec]
 
 
 @contextlib.contextmanager
@@ -49,6 +49,7 @@ def test_two_hosts_share_a_volume_until_it_is_deleted(driver, host):
         host.call("NodeStageVolume", m.StageRequest(volume, host.staging(volume), SHARED))
 
 
+@pytest.mark.long
 def test_a_full_volume_is_expanded_while_mounted(driver, host):
     volume = driver.create("Any name / at all", 4 * MIB, inodes="100")
     with host.staged(volume), host.pod(volume) as path:
@@ -65,6 +66,7 @@ def test_a_full_volume_is_expanded_while_mounted(driver, host):
         driver.create("Any name / at all", 32 * MIB, inodes="100")
 
 
+@pytest.mark.long
 def test_access_modes_hold_outside_the_container(driver, host):
     volume = driver.create("modes")
     with host.staged(volume), host.pod(volume) as writer, host.pod(volume, readonly=True) as reader:
@@ -87,6 +89,7 @@ def test_access_modes_hold_outside_the_container(driver, host):
             (reader / "file").unlink()
 
 
+@pytest.mark.long
 def test_open_files_survive_the_replacement_of_every_container(driver, host):
     volume, later, old_mounter = driver.create("upgraded"), driver.create("later"), host.mounter
     with host.staged(volume), host.pod(volume) as path, (path / "file").open("wb", buffering=0) as file:
@@ -114,6 +117,7 @@ def test_open_files_survive_the_replacement_of_every_container(driver, host):
         assert client.read("/kubernetes/volumes/upgraded/file") == b"ababc"
 
 
+@pytest.mark.long
 def test_a_mounter_serves_again_when_its_successor_is_withdrawn(driver, host):
     for number in (signal.SIGTERM, signal.SIGKILL):
         with host.staged(driver.create("rolled-back")):
@@ -122,6 +126,7 @@ def test_a_mounter_serves_again_when_its_successor_is_withdrawn(driver, host):
     assert len(list(host.directory.glob("state/.*"))) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("path", "mode"), [("/a/volumes", 0o755), ("/b/tokens", 0o777), ("/c", 0o777)])
 def test_no_volume_is_created_where_other_users_could_reach_it(driver, path, mode):
     with client_of(driver, "controller") as client:
@@ -130,6 +135,7 @@ def test_no_volume_is_created_where_other_users_could_reach_it(driver, path, mod
             Volumes(client, path[:2]).create("exposed", MIB, parse_parameters({}))
 
 
+@pytest.mark.long
 def test_a_killed_mounter_is_reported_and_new_pods_get_a_new_mount(driver, host):
     volume = driver.create("killed")
     with host.staged(volume), host.pod(volume) as old:
@@ -144,6 +150,7 @@ def test_a_killed_mounter_is_reported_and_new_pods_get_a_new_mount(driver, host)
             assert (new / "file").exists()
 
 
+@pytest.mark.long
 def test_an_interrupted_creation_is_completed(driver, host):
     with client_of(driver, "controller") as client:
         client.delete(f"/kubernetes/tokens/{driver.create('no-token')}")
@@ -153,6 +160,7 @@ def test_an_interrupted_creation_is_completed(driver, host):
             assert users_of(driver, name)[0]["credentials"] == 1
 
 
+@pytest.mark.long
 def test_a_mount_outlives_its_first_token(driver, host):
     driver.controller.stop()
     driver.start_controller("--token-lifetime=20s")

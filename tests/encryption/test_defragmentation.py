@@ -9,7 +9,7 @@ import pytest
 from tests.mount.volume import wait_until
 from tests.regions.sites import wait_until_same
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 _PAGE = 4096
 _SIZE = 4 << 20
@@ -60,10 +60,12 @@ def test_an_encrypted_file_is_rewritten_and_its_old_shards_are_removed(volumes, 
     wait_until(lambda: len(list(volume.data.glob("bricks/*/shards/*/*"))) == 6, "only one segment is left")
 
 
+@pytest.mark.long
 def test_a_file_in_a_bucket_is_rewritten(volumes, url):
     _check_rewrite(volumes(), "--brick", url)
 
 
+@pytest.mark.long
 def test_a_rewrite_resumes_after_the_daemon_is_killed(volumes):
     volume = volumes()
     path = volume.mount() / "file"
@@ -78,6 +80,7 @@ def test_a_rewrite_resumes_after_the_daemon_is_killed(volumes):
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_the_leader_rewrites_a_file_written_through_a_follower(clusters):
     cluster = clusters()
     first, second = cluster.machine(), cluster.machine()
@@ -91,6 +94,7 @@ def test_the_leader_rewrites_a_file_written_through_a_follower(clusters):
     assert _read_cold(path) == content
 
 
+@pytest.mark.long
 def test_each_region_rewrites_its_own_copy(sites):
     primary, replica = sites("primary"), sites("replica")
     replica.enter(primary)

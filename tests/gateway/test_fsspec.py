@@ -25,6 +25,7 @@ def fs(options):
     return fsspec.filesystem("dwfs", **options)
 
 
+@pytest.mark.long
 class TestAbstract(
     abstract.AbstractFixtures,
     abstract.AbstractCopyTests,

@@ -162,7 +162,7 @@ def test_bricks_with_swapped_paths_are_identified_by_their_superblocks(volume: V
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_created", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("is_created", [False, True])
 def test_a_lost_brick_can_be_replaced_at_the_same_path(is_created: bool, volume: Volume) -> None:
     """An empty disk takes the place of the dead one. The brick directory may be absent or newly created."""
     files = make_files(volume.path, 8, 8)

@@ -13,7 +13,7 @@ import pytest
 from tests.harness.sizes import size
 from tests.mount.volume import Volume, durably, wait_until
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.long, pytest.mark.mount]
 
 _SIZE: Final = 8 << 20
 _PAGE: Final = 4096
@@ -46,7 +46,6 @@ def _resident_pages(path: Path) -> int:
     return sum(byte & 1 for byte in resident.raw)
 
 
-@pytest.mark.long
 def test_random_reads_bring_the_whole_file_into_the_page_cache(volume: Volume) -> None:
     rng = random.Random(1)
     content = rng.randbytes(_SIZE)
@@ -119,7 +118,6 @@ def _change(path: Path, shadow: bytearray, rng: random.Random, step: int) -> Non
             os.fsync(file.fileno())
 
 
-@pytest.mark.long
 def test_random_reads_of_a_large_file_fetch_little_more_than_they_need(volume: Volume) -> None:
     rng, length, reads = random.Random(4), 96 << 20, 60
     content = rng.randbytes(1 << 20)

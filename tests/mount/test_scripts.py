@@ -16,7 +16,7 @@ from scripts.benchmarks import monitoring
 from tests.harness.time_limits import HANG_S
 from tests.mount.volume import ROOT, Mount, Volume, environment, run, wait_until_ended
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 _ROWS_MIN = 18
 
@@ -56,7 +56,6 @@ def _commands(text: str) -> list[str]:
     return [re.sub(r"  +\(.*\)$", "", line.strip()) for line in lines if line.startswith("    ")]
 
 
-@pytest.mark.long
 def test_run_reports_an_unusable_mount_point(volumes: Callable[[], Volume]) -> None:
     """scripts/run passes on the error message and exit status of dwfs mount."""
     volume = volumes()
@@ -67,7 +66,6 @@ def test_run_reports_an_unusable_mount_point(volumes: Callable[[], Volume]) -> N
     assert not volume.data.exists()
 
 
-@pytest.mark.long
 @pytest.mark.disk
 def test_run_in_a_fresh_clone(volumes: Callable[[], Volume], tmp_path: Path) -> None:
     """scripts/run creates .venv and mounts a working volume without any development dependency."""
@@ -97,7 +95,6 @@ def test_run_in_a_fresh_clone(volumes: Callable[[], Volume], tmp_path: Path) -> 
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="dropping caches requires root")
-@pytest.mark.long
 def test_bench_on_a_mount(volume: Volume) -> None:
     """scripts/bench --quick reports every rate, in JSON and as a table, and leaves no files behind."""
     report = volume.root / "report.json"
@@ -114,7 +111,6 @@ def test_bench_on_a_mount(volume: Volume) -> None:
     volume.assert_fsck_clean()
 
 
-@pytest.mark.long
 def test_the_monitoring_benchmark_mounts_and_times_both_cases(volumes):
     pairs = {"create": [], "stream": []}
     with ThreadingHTTPServer(("127.0.0.1", 0), monitoring.TraceCollector) as collector:

@@ -124,6 +124,7 @@ def _has_exclusive_mount(volume: Volume) -> bool:
     return any(mount["exclusive"] for mount in volume.request("status")["mounts"])
 
 
+@pytest.mark.long
 def test_a_mount_that_becomes_exclusive_again_drops_stale_pages(volume: Volume) -> None:
     """Pages cached before the other mount's last write are stale, although the size and mtime are unchanged."""
     second = volume.mount(at="second")
@@ -149,6 +150,7 @@ def test_a_mount_that_becomes_exclusive_again_drops_stale_pages(volume: Volume) 
     volume.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_racing_creates_fail_with_eexist_only_with_o_excl(both: list[Pair]) -> None:
     rounds = 150
     barrier = threading.Barrier(2, timeout=20)

@@ -135,7 +135,7 @@ def test_a_path_is_restored_from_only_the_objects_that_it_needs(source, first_ba
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("is_sealed", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("is_sealed", [False, True])
 def test_a_damaged_file_is_named_and_the_rest_is_saved(volumes, tmp_path, is_sealed):
     volume, new, target, content = volumes(), volumes(), tmp_path / "target", os.urandom(MIB)
     for site in (volume, new):

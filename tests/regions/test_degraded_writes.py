@@ -10,7 +10,7 @@ from tests.gateway.harness import add_user
 from tests.mount.volume import wait_until
 from tests.recovery.security_settings import new_key
 
-pytestmark = [pytest.mark.mount, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.mount, pytest.mark.timeout(600)]
 
 _RESUME_S = 30
 _ELECTION_S = 20

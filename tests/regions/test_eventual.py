@@ -22,7 +22,7 @@ from tests.integration.mount_client import MountClient
 from tests.mount.volume import wait_until
 from tests.regions.sites import admit_offline_region
 
-pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.cluster, pytest.mark.mount, pytest.mark.slow]
 
 _ACK_TIMEOUT_S: Final = time_limit(5.0)  # no majority exists meanwhile, so a long timeout does not weaken the test
 _BLOCKED_S: Final = 0.5  # a hundred times the commit latency
@@ -121,6 +121,7 @@ def _sync_and_close(file: int) -> None:
         os.close(file)  # otherwise a child process would close it and block on a stopped mount
 
 
+@pytest.mark.long
 def test_a_mount_replays_writes_that_only_the_dead_leader_had(region: Cluster) -> None:
     """The new leader never saw the write. Mounts are stopped so that they do not restart their daemons."""
     leader, followers = _leader_and_followers(region)
@@ -148,6 +149,7 @@ def test_a_mount_replays_writes_that_only_the_dead_leader_had(region: Cluster) -
     _wait_for(region, "eventual/kept", b"acknowledged")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_old", [True, False])
 def test_an_older_mount_gets_no_early_acknowledgment(region: Cluster, *, is_old: bool) -> None:
     """It would disconnect on receiving a message type that it does not know."""
@@ -165,6 +167,7 @@ def test_an_older_mount_gets_no_early_acknowledgment(region: Cluster, *, is_old:
         assert client.pushes == ([] if is_old else [Logged(request)])
 
 
+@pytest.mark.long
 def test_a_follower_relays_the_early_acknowledgment(region: Cluster) -> None:
     """This needs four nodes: with three, the leader and the forwarding follower are already a majority."""
     fourth = region.grow()

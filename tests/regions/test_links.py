@@ -13,7 +13,7 @@ from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, wait_until
 from tests.regions.sites import Site, wait_until_same
 
-pytestmark = [pytest.mark.long, pytest.mark.mount]
+pytestmark = [pytest.mark.mount]
 
 MIB = 1 << 20
 
@@ -43,6 +43,7 @@ def test_a_bandwidth_limit_is_enforced(two: tuple[Site, Site]) -> None:
     assert primary.wire.bytes - before < 2 * MIB
 
 
+@pytest.mark.long
 def test_duplicate_data_is_not_transferred_again(two: tuple[Site, Site]) -> None:
     """This also holds after a restart, and a copy that differs in one byte costs one segment.
 
@@ -97,6 +98,7 @@ def _assert_quorum_writes_are_not_read_back(primary: Site, secondary: Site) -> N
     assert (secondary.path / "awaited").read_bytes() == content
 
 
+@pytest.mark.long
 def test_a_bandwidth_limit_can_apply_to_a_time_window(two: tuple[Site, Site]) -> None:
     """The latest setting for a window wins, and a region reports the limit currently in force."""
     primary, secondary = two
@@ -116,6 +118,7 @@ def test_a_bandwidth_limit_can_apply_to_a_time_window(two: tuple[Site, Site]) ->
     wait_until(lambda: secondary.rows()["home"].state == "active", "the link is still active", time_limit(10))
 
 
+@pytest.mark.long
 def test_nothing_is_replicated_to_a_paused_region(two: tuple[Site, Site]) -> None:
     """This includes its existing connection."""
     primary, secondary = two
@@ -128,6 +131,7 @@ def test_nothing_is_replicated_to_a_paused_region(two: tuple[Site, Site]) -> Non
     wait_until(lambda: secondary.request("geo ls")["realms"][0]["forwards"], "replication resumes", 30)
 
 
+@pytest.mark.long
 def test_a_lagging_region_shows_only_states_that_the_primary_had(two: tuple[Site, Site]) -> None:
     """This includes a file that the primary has since replaced, and whose data it would otherwise have collected."""
     primary, secondary = two
@@ -157,6 +161,7 @@ def test_a_lagging_region_shows_only_states_that_the_primary_had(two: tuple[Site
     wait_until(lambda: not primary.request("status")["segments"]["dead"], "the primary has collected the dead segments")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_an_asymmetric_link_failure_is_reported(two: tuple[Site, Site]) -> None:
     """The region that is reachable but cannot reach its peer reports it after two probes.
@@ -173,6 +178,7 @@ def test_an_asymmetric_link_failure_is_reported(two: tuple[Site, Site]) -> None:
     assert not primary.rows()["away"].one_way
 
 
+@pytest.mark.long
 def test_a_removed_region_is_not_dialled(two: tuple[Site, Site]) -> None:
     """Regression: the next owner of its address was dialed every two seconds and logged certificate errors."""
     primary, secondary = two

@@ -19,7 +19,6 @@ import attrs
 import pytest
 
 from tests.harness.sizes import size
-from tests.sharing.conftest import always_on_a_cluster
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -337,7 +336,7 @@ def load_through_kernel(mapping, start, end):
         return os.pread(file.fileno(), file.write(view[start:end]), 0)
 
 
-@always_on_a_cluster
+@pytest.mark.long
 def test_random_operations_match_a_local_directory(two_mounts, tmp_path):
     seed = int(os.environ.get("DWFS_TEST_SHARING_SEED", "1"))
     run = Run(two_mounts, tmp_path, seed)

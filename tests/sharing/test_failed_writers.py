@@ -24,6 +24,7 @@ from tests.harness.time_limits import time_limit
 from tests.mount.leases import stopped
 from tests.mount.volume import durably, dwfs, run, wait_until, wait_until_ended
 from tests.regions.wires import Wire
+from tests.sharing.conftest import long_on_a_cluster
 from tests.sharing.file_program import FileProgram, read_tree
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -48,7 +49,7 @@ class Writer:
         wait_until_ended(self.pid)
 
 
-@pytest.fixture(scope="module", params=[1, 3], ids=["node", "cluster"])
+@pytest.fixture(scope="module", params=[1, 3], ids=["node", long_on_a_cluster("cluster")])
 def cluster(request, shared_clusters):
     cluster = shared_clusters()
     cluster.begin(request.param)
@@ -100,6 +101,7 @@ def test_a_killed_mount_leaves_a_state_that_the_program_produced(writers, is_rem
     program.check(writer.seen)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("fault", ["stopped", "disconnected"])
 def test_a_mount_that_returns_replays_everything(writers, fault, seed):
@@ -180,6 +182,7 @@ def test_health_reports_unapplied_changes_that_cannot_be_stored(volume):
     wait_until(lambda: list(second.glob("lost+found.dwfs/*/*-taken")), "the file is stored", 30)
 
 
+@pytest.mark.long
 def test_flush_on_close_makes_every_closed_file_survive_a_kill(writers):
     writer = writers("-o", "flush_on_close")
     for number in range(20):

@@ -133,6 +133,7 @@ def test_only_one_of_several_racing_renames_succeeds(two_mounts, hides_callers, 
     assert [result for result in results if result.count("ok") != 1 or set(result) - failures != {"ok"}] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["onward", "back", "name-reused", "listed", "exchange"])
 def test_a_directory_in_use_can_be_renamed_after_another_mount_has_moved_it(two_mounts, kind):
     first, second = two_mounts
@@ -155,6 +156,7 @@ def test_a_directory_in_use_can_be_renamed_after_another_mount_has_moved_it(two_
         assert (first / target).stat().st_ino == (second / target).stat().st_ino
 
 
+@pytest.mark.long
 def test_a_moved_directory_can_be_opened_while_other_threads_hold_the_rename_lock(two_mounts):
     first, second = two_mounts
     make_directories(first, "0/job", "1", "left/0", "left/1", "right")
@@ -190,6 +192,7 @@ def test_a_rename_in_a_moved_directory_is_visible_through_an_earlier_descriptor(
         assert os.stat("new", dir_fd=job).st_ino == number
 
 
+@pytest.mark.long
 def test_a_lookup_of_the_new_name_updates_the_path_of_an_open_directory(two_mounts):
     first, second = two_mounts
     make_directories(first, "queue/job", "running", "done")
@@ -201,6 +204,7 @@ def test_a_lookup_of_the_new_name_updates_the_path_of_an_open_directory(two_moun
         assert Path(f"/proc/self/fd/{job}").readlink() == first / "done/job"
 
 
+@pytest.mark.long
 def test_a_directory_can_be_found_below_its_former_child(two_mounts):
     first, second = two_mounts
     make_directories(first, "outer/inner")
@@ -227,6 +231,7 @@ def test_a_renamed_file_is_opened_as_the_same_file(two_mounts):
             os.close(later)
 
 
+@pytest.mark.long
 def test_a_rename_between_two_links_of_a_file_keeps_both(two_mounts):
     first, second = two_mounts
     (first / "first").touch()
@@ -237,6 +242,7 @@ def test_a_rename_between_two_links_of_a_file_keeps_both(two_mounts):
     assert (first / "first").stat().st_nlink == 2
 
 
+@pytest.mark.long
 def test_no_call_fails_with_estale_while_another_mount_replaces_the_target(two_mounts):
     first, second = two_mounts
     (second / "file").touch()
@@ -288,6 +294,7 @@ def scan(path):
     os.listdir(path.parent)
 
 
+@pytest.mark.long
 def test_no_call_fails_with_estale_while_both_mounts_rename(two_mounts):
     names = ("directory0", "directory1", "file0", "file1")
     make_directories(two_mounts[0], *STAGES, "a/directory0/inner", "a/directory1/inner")

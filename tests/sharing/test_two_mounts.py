@@ -244,7 +244,7 @@ def append_records(directory, tag, count, open_mode):
     return records
 
 
-@pytest.mark.parametrize("open_mode", ["write only", "read write", "F_SETFL"])
+@pytest.mark.parametrize("open_mode", sampled(["write only", "read write", "F_SETFL"], 3))
 @always_on_a_cluster
 def test_concurrent_appends_are_whole_and_in_order(two_mounts, open_mode):
     with ThreadPoolExecutor(2) as pool:
