@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from dwd.model.errors import BrickFault, NotTrusted, Unreachable
-from dwd.model.ids import LogIndex, NodeId
+from dwd.model.ids import BrickId, LogIndex, NodeId
 from dwd.storage.bricks.io.remote_brick import BrickConnectionPool
 from dwd.system.net import peer_connections
 from dwd.system.net.peer_dialer import PeerEndpoint, _connected, _greet, dial
@@ -183,24 +183,24 @@ async def test_a_hello_is_refused_if_the_ca_was_distrusted_after_the_handshake(c
 
 async def test_brick_connections_are_not_reused_after_a_reload(cluster: Cluster) -> None:
     """Idle connections are closed immediately, and a borrowed one when it is returned."""
-    credentials = cluster.node(TWO)
+    credentials, brick = cluster.node(TWO), BrickId(1)
     async with serving(cluster, ONE) as served:
         pool = BrickConnectionPool(credentials, ONE, lambda: served.address)
-        used, idle = [await trio.to_thread.run_sync(pool.borrow) for _ in range(2)]
-        pool.give_back(idle)
+        used, idle = [await trio.to_thread.run_sync(pool.borrow, brick) for _ in range(2)]
+        pool.give_back(brick, idle)
         assert pool.are_current
         credentials.reload()
         assert not pool.are_current
         pool.renew()
         assert (idle.is_usable, used.is_usable, pool.are_current) == (False, True, False)
-        pool.give_back(used)
+        pool.give_back(brick, used)
         assert (used.is_usable, pool.are_current) == (False, True)
-        fresh = await trio.to_thread.run_sync(pool.borrow)
-        pool.give_back(fresh)
-        assert await trio.to_thread.run_sync(pool.borrow) is fresh
-        pool.give_back(fresh)
+        fresh = await trio.to_thread.run_sync(pool.borrow, brick)
+        pool.give_back(brick, fresh)
+        assert await trio.to_thread.run_sync(pool.borrow, brick) is fresh
+        pool.give_back(brick, fresh)
         pool.close()
     offline_pool = BrickConnectionPool(credentials, ONE, lambda: served.address)
     with pytest.raises(BrickFault):
-        await trio.to_thread.run_sync(offline_pool.borrow)
+        await trio.to_thread.run_sync(offline_pool.borrow, brick)
     assert offline_pool.are_current

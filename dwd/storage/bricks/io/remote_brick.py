@@ -8,6 +8,7 @@ callers do not each wait for it. Data that is read is verified again on arrival.
 import errno
 import ssl
 import threading
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from time import monotonic
@@ -61,7 +62,8 @@ from dwd.wire.brick_messages import (
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import TRACED_SINCE, PeerDone, PeerFailed, Purpose, encode_peer, in_envelope
 
-_CONNECTIONS_MAX: Final = 8  # connections per node; further calls wait for a free one
+_BRICK_CONNECTIONS_MAX: Final = 8  # connections in use for one brick; further calls wait for a free one
+_CONNECTIONS_MAX: Final = 3 * _BRICK_CONNECTIONS_MAX  # likewise for a node: two hung bricks leave a full share
 _IDLE_S_MAX: Final = 120.0  # then a connection is closed; longer than any probe interval, to save handshakes
 _BORROW_TIMEOUT_S: Final = 5.0  # how long to wait for a free connection
 _BACKOFF_S: Final = 1.0  # how long other callers fail fast after a failed connection attempt
@@ -96,6 +98,9 @@ class BrickConnectionPool:
         self._credentials = credentials
         self._address = address
         self._slots = threading.BoundedSemaphore(_CONNECTIONS_MAX)
+        self._brick_slots = defaultdict[BrickId, threading.BoundedSemaphore](
+            lambda: threading.BoundedSemaphore(_BRICK_CONNECTIONS_MAX)
+        )
         self._lock = threading.Lock()
         self._idle: list[_IdleConnection] = []
         self._used: list[ssl.SSLContext] = []  # the TLS contexts of connections that are being opened or are in use
@@ -124,31 +129,31 @@ class BrickConnectionPool:
             contexts = [*self._used, *(entry.connection.context for entry in self._idle)]
             return all(context is self._credentials.client for context in contexts)
 
-    def borrow(self) -> BlockingConnection:
+    def borrow(self, brick: BrickId) -> BlockingConnection:
         """Take a ready connection from the pool, or open one. The caller must return it with give_back().
 
         Raises:
             BrickFault: no connection is available.
         """
-        if not self._slots.acquire(timeout=_BORROW_TIMEOUT_S):
-            text = f"node {self.node} has {_CONNECTIONS_MAX} unanswered brick requests"
+        if not self._acquire(brick, _BORROW_TIMEOUT_S):
+            text = f"brick {brick}: node {self.node} has too many unanswered brick requests"
             raise BrickFault(text) from _no_route(text)
         try:
             return self._take_idle() or self._dial()
         except BaseException:
-            self._slots.release()
+            self._release(brick)
             raise
 
-    def borrow_idle(self) -> BlockingConnection | None:
+    def borrow_idle(self, brick: BrickId) -> BlockingConnection | None:
         """Take a ready connection without blocking, or return None. See `borrow`."""
-        if not self._slots.acquire(blocking=False):
+        if not self._acquire(brick, 0):
             return None
         connection = self._take_idle()
         if connection is None:
-            self._slots.release()
+            self._release(brick)
         return connection
 
-    def give_back(self, connection: BlockingConnection) -> None:
+    def give_back(self, brick: BrickId, connection: BlockingConnection) -> None:
         """Return a connection to the pool, or close it if it is unusable or outdated."""
         with self._lock:
             self._used.remove(connection.context)
@@ -156,7 +161,25 @@ class BrickConnectionPool:
                 self._idle.append(_IdleConnection(connection, monotonic()))
             else:
                 connection.close()
+            if self._idle and monotonic() - self._idle[0].since > _IDLE_S_MAX:  # left over from a burst
+                self._idle.pop(0).connection.close()
+        self._release(brick)
+
+    def _acquire(self, brick: BrickId, timeout_s: float) -> bool:
+        """Take a slot of the brick and then of the node, so that the queue of a hung brick holds up no other."""
+        deadline = monotonic() + timeout_s
+        with self._lock:
+            brick_slots = self._brick_slots[brick]
+        if not brick_slots.acquire(timeout=timeout_s):
+            return False
+        if not self._slots.acquire(timeout=max(0, deadline - monotonic())):
+            brick_slots.release()
+            return False
+        return True
+
+    def _release(self, brick: BrickId) -> None:
         self._slots.release()
+        self._brick_slots[brick].release()
 
     def _take_idle(self) -> BlockingConnection | None:
         while True:
@@ -274,13 +297,15 @@ class RemoteBrick(RemoteReads):
 
     def send_read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> SentRead | None:
         """Send a small, untraced read request on an idle connection, whose empty buffer accepts it at once."""
-        if length > _SENT_BYTES_MAX or TRACE.get() is not None or (connection := self._pool.borrow_idle()) is None:
+        if length > _SENT_BYTES_MAX or TRACE.get() is not None:
+            return None
+        if (connection := self._pool.borrow_idle(self._brick)) is None:
             return None
         request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
         try:
             self._send(connection, request, (), _REPLY_TIMEOUT_S)
         except BrickFault:
-            self._pool.give_back(connection)
+            self._pool.give_back(self._brick, connection)
             return None  # the thread tries another connection, and reports the failure
         return _SentRead(connection, partial(self._finish_read, connection, request))
 
@@ -288,7 +313,7 @@ class RemoteBrick(RemoteReads):
         try:
             reply, data = self._receive(connection, None)
         finally:
-            self._pool.give_back(connection)
+            self._pool.give_back(self._brick, connection)
         return self._verified(request, request.length, reply, data)
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
@@ -347,12 +372,12 @@ class RemoteBrick(RemoteReads):
 
     def _supports_quarantine(self) -> bool:
         """Return whether the node supports quarantine. An older node would disconnect on such a request."""
-        connection = self._pool.borrow()
-        self._pool.give_back(connection)
+        connection = self._pool.borrow(self._brick)
+        self._pool.give_back(self._brick, connection)
         return connection.protocol >= QUARANTINE_SINCE
 
     def _list(self, request: ListShards | ListQuarantined) -> Iterator[tuple[SegmentId, ShardIndex]]:
-        connection = self._pool.borrow()
+        connection = self._pool.borrow(self._brick)
         complete = False
         try:
             self._send(connection, request, (), _REPLY_TIMEOUT_S)
@@ -370,7 +395,7 @@ class RemoteBrick(RemoteReads):
         finally:
             if not complete:
                 connection.close()
-            self._pool.give_back(connection)
+            self._pool.give_back(self._brick, connection)
 
     def _call(self, request: BrickRequest, timeout_s: float, payload: Sequence[bytes | memoryview] = ()) -> None:
         reply, _ = self._exchange(request, timeout_s, payload, None)
@@ -399,12 +424,12 @@ class RemoteBrick(RemoteReads):
         into: memoryview | None,
     ) -> tuple[BrickReply, bytearray]:
         with SpanScope(type(request).__name__, SpanKind.CLIENT, {"node": self._pool.node, "brick": self._brick}):
-            connection = self._pool.borrow()
+            connection = self._pool.borrow(self._brick)
             try:
                 self._send(connection, request, payload, timeout_s)
                 return self._receive(connection, into)
             finally:
-                self._pool.give_back(connection)
+                self._pool.give_back(self._brick, connection)
 
     def _send(
         self,
