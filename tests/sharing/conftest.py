@@ -19,7 +19,7 @@ class Deployment:
 
 
 def long_on_a_cluster(kind):
-    """Return a parameter of `deployment` that only the long run uses."""
+    """Return a fixture parameter that starts a cluster, and that only the long run uses."""
     return pytest.param(kind, marks=[pytest.mark.cluster, pytest.mark.long])
 
 

@@ -49,7 +49,7 @@ class Writer:
         wait_until_ended(self.pid)
 
 
-@pytest.fixture(scope="module", params=[1, 3], ids=["node", long_on_a_cluster("cluster")])
+@pytest.fixture(scope="module", params=[1, long_on_a_cluster(3)], ids=["node", "cluster"])
 def cluster(request, shared_clusters):
     cluster = shared_clusters()
     cluster.begin(request.param)
