@@ -312,8 +312,8 @@ class Cluster:
         running = [machine for machine in self.machines if machine.is_listening and not machine.witness]
         wait_until_idle(*running, ignored=() if wait_for_sweep else ("sweeps",))
         report = (self.leader(running[0]) or running[0]).request("fsck", check=False)
-        stray_count = sum(finding["code"] == "stray-shard" for finding in report.get("findings", ()))
-        assert report.get("findings_total") == (0 if wait_for_sweep else stray_count), report
+        unreferenced = sum(finding["code"] == "stray-shard" for finding in report.get("findings", ()))
+        assert report.get("findings_total") == (0 if wait_for_sweep else unreferenced), report
 
     def end(self) -> list[str]:
         """Unmount and stop all nodes, and return any problems."""

@@ -179,6 +179,7 @@ def _exit_after(work, *arguments):
     os._exit(0)
 
 
+@pytest.mark.long
 def test_sqlite_stays_consistent(two_mounts):
     rows = size(10, 100)
     program = (
@@ -390,6 +391,7 @@ def test_open_with_create_never_fails_while_others_create_and_unlink_the_name(tw
         assert list(pool.map(churn, (*two_mounts, *two_mounts))) == [None] * 4
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
 def test_a_create_that_loses_the_race_checks_permissions(deployment, two_mounts):
     for mount in deployment.mounts:
