@@ -22,6 +22,15 @@ def operation_deadline(timeout: float) -> float:
     return deadline
 
 
+def restart_deadline() -> None:
+    """Start the request's time again, because a write of this mount has completed and outdated a successful step.
+
+    That recurs for as long as programs keep writing, although nothing is stuck.
+    """
+    if (task := trio.lowlevel.current_task()) in DEADLINES:
+        DEADLINES[task] = math.inf
+
+
 class SuspendedDeadline:
     """A block in which each wait has only its own timeout. If it succeeds, its time does not count for the request.
 

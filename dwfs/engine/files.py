@@ -27,6 +27,7 @@ from dwfs.cache.journal import Journal
 from dwfs.cache.references import References
 from dwfs.cache.times import atime_is_due
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import restart_deadline
 from dwfs.config import MountOptions
 from dwfs.engine.appends import Appender
 from dwfs.engine.flusher import Flusher
@@ -200,7 +201,8 @@ class Files:
                     self._pages.filled(handle.number, FILE_BYTES_MAX)
                     if held_part is not None:
                         return held_part.extend_read(offset, bytes(data))[:size]
-                return data  # otherwise a write completed during the read: retry
+                return data
+            restart_deadline()  # a write completed during the read: retry
 
     async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None, thread: int = 0) -> int:  # noqa: C901, PLR0912, PLR0915 - a hot path
         """Write to a file. `flags` are the descriptor's current flags or MAPPED; None means those of the open."""

@@ -23,6 +23,7 @@ from dwfs.cache.coherence import Coherence
 from dwfs.cache.dirty import DirtyFile, WriteBuffer
 from dwfs.cache.inodes import SPECULATIVE, CacheCounters, InodeCache
 from dwfs.client.client import Client, NamespaceOperation
+from dwfs.client.operation_deadlines import restart_deadline
 from dwfs.client.replies import expect
 from dwfs.engine.metrics import INODES
 
@@ -63,6 +64,7 @@ class Inodes:
             if fetched is None:
                 raise NamespaceRefusal(errno.ESTALE, f"inode {number} no longer exists")
             if was_dirty and counters.completions != self._dirty.completions:
+                restart_deadline()
                 continue
             self.learn((fetched,), counters)
             inode = self.cache.newest(fetched)

@@ -16,7 +16,8 @@ Growth past a cached last page is therefore published by dropping the pages and 
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from itertools import islice
 from typing import Final
 
@@ -30,6 +31,7 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.system.runtime.background import Attempt, run_loop
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import INODES_MAX, SPECULATIVE
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.engine.handles import Handles
 from dwfs.engine.inodes import Inodes
 
@@ -158,7 +160,7 @@ class PageCache:
         file = self._files.get(stored.number)
         if file is None:
             return
-        async with _lock_of(file):
+        async with _locked(file):
             if self._coherence.exclusive and self.is_current(file.number):
                 return
             before, file.shown = file.shown, shown
@@ -179,7 +181,7 @@ class PageCache:
         """Drop a cached last page before the reply to a direct write raises the size past it."""
         file = self._files[number]
         if file.was_filled or self._handles.is_cached(number):
-            async with _lock_of(file):  # which also waits for a drop in progress
+            async with _locked(file):  # which also waits for a drop in progress
                 if file.has_last_page:
                     await self._drop(file, None)
 
@@ -198,7 +200,7 @@ class PageCache:
         """Make the kernel write the pages that were modified through a mapping."""
         file = self._files.get(number)
         if file is not None and file.may_be_dirty and file.has_pages:
-            async with _lock_of(file):
+            async with _locked(file):
                 await self._drop(file, None)
 
     def _is_unwatched(self, number: InodeNumber, file: _OpenFile) -> bool:
@@ -209,7 +211,7 @@ class PageCache:
         if file is None or not (file.has_pages or file.lock is not None or self._coherence.period(number)):
             return
         inode = await self._inodes.get(number)
-        async with _lock_of(file):
+        async with _locked(file):
             if not file.has_pages or file.revision == inode.changed:
                 self._validate(file, inode)
             elif not if_unwatched or self._is_unwatched(number, file):
@@ -220,7 +222,8 @@ class PageCache:
         if file.has_pages:
             file.has_pages = file.has_last_page = False
             file.misplaced_by = None
-            await self._drop_pages(file.number)
+            with SuspendedDeadline():  # the kernel first writes the pages that were modified through a mapping
+                await self._drop_pages(file.number)
             file.dropped_at = trio.current_time()
         if stored is not None:
             self._validate(file, stored)
@@ -253,10 +256,16 @@ async def _without_kernel(_number: InodeNumber, _size: int) -> None:
     """Return at once, because only the kernel caches a size."""
 
 
-def _lock_of(file: _OpenFile) -> trio.Lock:
+@asynccontextmanager
+async def _locked(file: _OpenFile) -> AsyncIterator[None]:
     if file.lock is None:
         file.lock = trio.Lock()
-    return file.lock
+    with SuspendedDeadline():  # as for the drop that may be in progress
+        await file.lock.acquire()
+    try:
+        yield
+    finally:
+        file.lock.release()
 
 
 def _enforced(inode: Inode) -> tuple[int, ...]:

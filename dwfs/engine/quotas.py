@@ -25,6 +25,7 @@ from dwd.wire.messages import DataRun, FindData, GetPartitionQuota, GetQuota, Qu
 from dwfs.cache.dirty import BYTES_MAX, WriteBuffer
 from dwfs.cache.references import References
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.replies import expect
 from dwfs.engine.flusher import Flusher
 from dwfs.engine.inodes import Inodes
@@ -175,12 +176,13 @@ class Quotas:
         if length <= free or offset is None:
             return length <= free
         end = offset + length
-        while end - offset > free:
-            run = expect(await self._client.call(FindData(number, offset)), DataRun)
-            free -= (min(run.start, end) if run.start < run.end else end) - offset
-            if free < 0:
-                return False
-            offset = run.end
+        with SuspendedDeadline():  # a step for each run of data
+            while end - offset > free:
+                run = expect(await self._client.call(FindData(number, offset)), DataRun)
+                free -= (min(run.start, end) if run.start < run.end else end) - offset
+                if free < 0:
+                    return False
+                offset = run.end
         return True
 
     async def _fetch_usage(self, account: _Account) -> QuotaUsage:

@@ -14,6 +14,7 @@ from dwd.model.upload_names import PART_NAME, TEMPORARY_NAME, UPLOAD_ID, UPLOADS
 from dwd.statemachine.namespace.retention import check_unsealed
 from dwd.wire.messages import Entries, Found, Lookup, ReadDirectory
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.replies import expect
 from dwfs.engine.namespace import Namespace
 
@@ -53,14 +54,15 @@ class UploadAreas:
         if area is None or not is_upload_area(UPLOADS_DIRECTORY, area):
             return False
         check_unsealed(directory)
-        for upload_id, upload in await self._entries(area):
-            if not (upload.is_directory and UPLOAD_ID.fullmatch(upload_id)):
-                return False
-            for part_name, part in await self._entries(upload):
-                if not (part.is_regular and _PART_OR_TEMPORARY.fullmatch(part_name)):
+        with SuspendedDeadline():  # a step for each part
+            for upload_id, upload in await self._entries(area):
+                if not (upload.is_directory and UPLOAD_ID.fullmatch(upload_id)):
                     return False
-                await self._namespace.unlink(upload.number, part_name)
-            await self._namespace.remove_directory(area.number, upload_id)
+                for part_name, part in await self._entries(upload):
+                    if not (part.is_regular and _PART_OR_TEMPORARY.fullmatch(part_name)):
+                        return False
+                    await self._namespace.unlink(upload.number, part_name)
+                await self._namespace.remove_directory(area.number, upload_id)
         await self._namespace.remove_directory(directory.number, UPLOADS_DIRECTORY)
         return True
 

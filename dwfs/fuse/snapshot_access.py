@@ -18,6 +18,7 @@ from dwd.statemachine.namespace.old_access import OldPath
 from dwd.system.host.procfs import overrides_permissions, supplementary_groups
 from dwfs.cache.known_links import Name
 from dwfs.client.client import Client
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.engine.assembly import Engine
 from dwfs.engine.namespace import Namespace
 from dwfs.engine.old_access import OldPaths, Permits, SnapshotView, permits_now
@@ -49,14 +50,17 @@ class SnapshotAccess:
     ) -> None:
         """Raise NamespaceRefusal(EACCES) unless a caller may access a directory, or a file by one of its links."""
         permits, paths = self._permissions(caller), self._paths
-        for link in (None,) if inode.is_directory else links:
-            path = (
-                OldPath(inode, link[1], await paths.of(view, link[0])) if link else await paths.of(view, inode.number)
-            )
-            if await paths.permitted(view, path, wanted, permits):
-                async with self._current() as current:
-                    if await permits_now(current, path, wanted, permits):
-                        return
+        with SuspendedDeadline():  # steps for each link and ancestor, and a listing for each renamed one
+            for link in (None,) if inode.is_directory else links:
+                path = (
+                    OldPath(inode, link[1], await paths.of(view, link[0]))
+                    if link
+                    else await paths.of(view, inode.number)
+                )
+                if await paths.permitted(view, path, wanted, permits):
+                    async with self._current() as current:
+                        if await permits_now(current, path, wanted, permits):
+                            return
         raise NamespaceRefusal(errno.EACCES)
 
     def _permissions(self, caller: pyfuse3.RequestContext) -> Permits:

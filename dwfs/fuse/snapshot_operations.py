@@ -23,6 +23,7 @@ from dwd.model.mount_audit import Action
 from dwd.wire.mount_origin import SNAPSHOT_INODES
 from dwfs.cache.warmup import ATTRIBUTE as WARMUP_ATTRIBUTE
 from dwfs.cache.warmup import WarmupReply
+from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.engine.snapshot_files import SnapshotFile, SnapshotFiles
 from dwfs.fuse.entries import entry_of
 from dwfs.fuse.errno_map import fuse_handler
@@ -141,9 +142,10 @@ class SnapshotOperations:
         if start < max(handle.position, len(_DOTS)):
             dots = zip(_DOTS, (handle.file, handle.file.parent or handle.file), strict=True)
             handle.page, handle.position, handle.cookie = [attrs.evolve(file, name=name) for name, file in dots], 0, 0
-        while start >= handle.position + len(handle.page) and handle.cookie is not None:
-            page, handle.cookie = await self._files.page(handle.file, handle.cookie, handle.caller)
-            handle.page, handle.position = page, max(handle.position + len(handle.page), len(_DOTS))
+        with SuspendedDeadline():  # after seekdir, a step for each page before the position
+            while start >= handle.position + len(handle.page) and handle.cookie is not None:
+                page, handle.cookie = await self._files.page(handle.file, handle.cookie, handle.caller)
+                handle.page, handle.position = page, max(handle.position + len(handle.page), len(_DOTS))
         for following, file in enumerate(handle.page[start - handle.position :], start + 1):
             if not pyfuse3.readdir_reply(token, file.name, _entry(file), following):
                 return
@@ -166,7 +168,8 @@ class SnapshotOperations:
     async def lseek(self, fh: int, offset: int, whence: int) -> int:
         """Find the next data or hole."""
         handle = self._handles[fh]
-        return await self._files.seek(handle.file, offset, whence, handle.caller)
+        with SuspendedDeadline():  # a long run of data takes many steps
+            return await self._files.seek(handle.file, offset, whence, handle.caller)
 
     @fuse_handler
     async def copy_file_range(self, fh: int) -> int:  # noqa: ARG002 - the metrics need it

@@ -1,20 +1,30 @@
 """A kernel request has one deadline, however often the daemon replies or restarts meanwhile. Time is virtual."""
 
 import errno
-from unittest.mock import Mock
+import os
+from contextlib import nullcontext
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pyfuse3
 import pytest
 import trio
 
-from dwd.model.errors import Unreachable
-from dwd.wire.messages import Acknowledged, Barrier
+from dwd.model.errors import NamespaceRefusal, Unreachable
+from dwd.model.upload_names import UPLOADS_GID
+from dwd.wire.messages import Acknowledged, Barrier, DataRun, Entries, Found
 from dwfs.client.calls import Calls
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.waits import WaitRegistry
+from dwfs.engine.old_access import SnapshotView
+from dwfs.engine.page_cache import PageCache
+from dwfs.engine.quotas import Quotas
+from dwfs.engine.upload_areas import UploadAreas
 from dwfs.fuse.allocation_operations import AllocationOperations
 from dwfs.fuse.errno_map import fuse_handler
 from dwfs.fuse.operations import Operations
+from dwfs.fuse.snapshot_access import SnapshotAccess
+from dwfs.fuse.snapshot_operations import SnapshotOperations
 
 TIMEOUT_S = 30
 
@@ -44,6 +54,16 @@ class Daemon:
         call = self.calls.add(Barrier(seconds), (), no_timeout=no_timeout)
         await self.calls.wait(call)
         call.result()
+
+    def slowly(self, *results):
+        """Return a step that takes most of a timeout for each of these results."""
+        remaining = iter(results)
+
+        async def step(*_):
+            await self.call(20)
+            return next(remaining)
+
+        return AsyncMock(side_effect=step)
 
     async def wait(self, seconds):
         with self.waits.bounded("timed out"):
@@ -106,3 +126,70 @@ async def test_the_kernels_repetition_of_a_read_gets_no_second_timeout(autojump_
     assert await seconds_until_eio(operations.read(1, 4096, 4096)) == 2
     assert await seconds_until_eio(operations.read(1, 4096, 4096)) == TIMEOUT_S, "the program tries again"
     assert await seconds_until_eio(operations.read(2, 4096, 4096)) == TIMEOUT_S
+
+
+async def as_request(work):
+    @fuse_handler
+    async def lookup():
+        return await work
+
+    return await lookup()
+
+
+def page(inode, *names, complete=True):
+    return Entries(tuple(SimpleNamespace(name=name, inode=inode, cookie=3) for name in names), complete)
+
+
+async def test_rmdir_removes_any_number_of_uploaded_parts(autojump_clock, daemon, monkeypatch):
+    monkeypatch.setattr("dwfs.engine.upload_areas.check_unsealed", Mock())
+    inode = Mock(size=1, gid=UPLOADS_GID)
+    replies = Found(inode), Found(inode), page(inode, b"0" * 32), page(inode, b"00001", b"00002")
+    rmdir = AsyncMock(side_effect=[NamespaceRefusal(errno.ENOTEMPTY), None, None, None])
+    namespace = Mock(unlink=daemon.slowly(None, None), remove_directory=rmdir)
+    await as_request(UploadAreas(Mock(call=AsyncMock(side_effect=replies)), namespace).remove_directory(1, b"bucket"))
+    assert (namespace.unlink.await_count, rmdir.await_count) == (2, 4)
+
+
+async def test_a_quota_check_counts_any_number_of_holes(autojump_clock, daemon):
+    client = Mock(call=daemon.slowly(DataRun(1, 10, True), DataRun(11, 20, True)))
+    assert await as_request(Quotas(client, Mock(), Mock(), Mock(), Mock())._fits(2, 0, 20, 2))
+
+
+async def test_seeks_in_a_snapshot_take_any_number_of_steps(autojump_clock, daemon):
+    async def seek(*_):
+        await daemon.call(20)
+        await daemon.call(20)
+        return 7
+
+    files = Mock(seek=seek, page=daemon.slowly(([Mock()], 3), ([Mock()], None)))
+    operations = SnapshotOperations(files, Mock(), b".snapshots")
+    operations._handles[1] = Mock(page=[], position=0, cookie=0)
+    assert await operations.lseek(1, 0, os.SEEK_HOLE) == 7
+    await as_request(operations.readdir(1, 100, Mock()))
+    assert files.page.await_count == 2
+
+
+async def test_a_snapshot_permission_check_lists_a_parent_of_any_size(autojump_clock, daemon, monkeypatch):
+    monkeypatch.setattr("dwfs.fuse.snapshot_access.permits_now", daemon.slowly(True))
+    root, renamed = Mock(number=1, xattr_bytes=0), Mock(number=2, xattr_bytes=0)
+    renamed.parent = root.number
+    call = daemon.slowly(Found(renamed), page(Mock(), b"a", complete=False), page(renamed, b"b"), Found(root))
+    view = SnapshotView(1, call, lambda _: None)
+    await as_request(SnapshotAccess(b"", nullcontext).check(view, renamed, (), os.R_OK, Mock(uid=0)))
+    assert call.await_count == 4
+
+
+async def test_requests_outlast_the_writing_of_a_large_mapping(autojump_clock, daemon):
+    async def write_back():
+        await daemon.call(1)
+        await pages.write_back(2)
+        await daemon.call(20)
+
+    async def drop_pages(_):
+        await trio.sleep(100)
+
+    pages = PageCache(coherence=Mock(), inodes=Mock(), handles=Mock(), drop_pages=drop_pages)
+    pages._files[2] = Mock(lock=None)
+    async with trio.open_nursery() as nursery:
+        for _ in range(2):  # one of them waits for the other
+            nursery.start_soon(as_request, write_back())
