@@ -76,6 +76,7 @@ from dwfs.mounts import device_of_mount
 
 _SESSION_BYTES: Final = 16
 _READ_AHEAD_KB: Final = 4096
+_WORKERS_MAX: Final = 180  # wait; well above BACKGROUND_REQUESTS_MAX in _shim.c. Each can keep a 1 MiB buffer.
 _LAST_FLUSH_S_MAX: Final = 300.0  # after this, unsent data is lost and the loss is logged
 
 log = logging.getLogger("dwfs")
@@ -254,7 +255,7 @@ async def _serve(
         nursery.start_soon(_stop_at_signal, signals)
         nursery.start_soon(components.shim.run)
         nursery.start_soon(_announce, mountpoint, components, ready)
-        await pyfuse3.main()
+        await pyfuse3.main(max_tasks=_WORKERS_MAX)
         nursery.cancel_scope.cancel()
 
 

@@ -2,7 +2,7 @@
 
 A new wait gets the full timeout, unless the daemon has already been offline or unresponsive for that long. It then gets
 half the time of the waits that timed out before it, at most 2 s. Such a request has usually been queued behind them
-already: the kernel allows one fsync or truncate of a file at a time, and pyfuse3 serves at most 99 requests.
+already: the kernel allows one fsync or truncate of a file at a time, and pyfuse3 serves at most 180 requests.
 
 As soon as the daemon replies again, all current waits get the full timeout, counted from their start and within the
 deadline of their request (dwfs.client.operation_deadlines). A reconnect alone helps only new waits, because

@@ -220,13 +220,20 @@ static void on_open(fuse_req_t request, fuse_ino_t inode, struct fuse_file_info 
 
 /*
  * The kernel abandons read-ahead while it has this many background requests, and later reads the pages one by one. Four
- * streams reach its default of 9. The limit stays below pyfuse3's 99 workers, so that other requests are still served.
+ * streams reach its default of 9.
  */
-#define BACKGROUND_REQUESTS_MAX 48
+#define CONGESTION_THRESHOLD 48
+
+/*
+ * Reads that programs wait for are background requests too, so stalled read-ahead must leave room for them. The limit
+ * stays below the number of workers (dwfs/app.py), so that other requests are still served.
+ */
+#define BACKGROUND_REQUESTS_MAX 128
 
 static void on_init(void *data, struct fuse_conn_info *connection)
 {
-    connection->max_background = connection->congestion_threshold = BACKGROUND_REQUESTS_MAX;
+    connection->congestion_threshold = CONGESTION_THRESHOLD;
+    connection->max_background = BACKGROUND_REQUESTS_MAX;
     original.init(data, connection);
 }
 

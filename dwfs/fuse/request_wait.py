@@ -3,7 +3,7 @@
 pyfuse3's loop parks before every request. It looks up `_wait_fuse_readable` in its module each time, so that function
 can be replaced. A mount refuses to start if that no longer holds.
 
-pyfuse3 starts a new worker, up to 99, for each request that it reads while no worker is in its own wait. Here one
+pyfuse3 starts a new worker, up to 180, for each request that it reads while no worker is in its own wait. Here one
 worker polls the kernel and the others stand by (Leader/Followers: Schmidt et al., 2000). The worker that takes a
 request makes one follower runnable, which takes over if the handler blocks and costs nothing until then. Followers are
 woken in LIFO order, because a worker keeps a 1 MiB buffer once it has read a request.

@@ -203,19 +203,19 @@ def _all_fail(volume: Volume, call: Callable[[int], object], arguments: Sequence
 
 @pytest.mark.long
 def test_requests_beyond_the_worker_limit_do_not_time_out_in_series(short_timeout: Volume) -> None:
-    """Pyfuse3 serves 99 requests at once, and the queued ones must not each wait for a further timeout.
+    """Pyfuse3 serves 180 requests at once, and the queued ones must not each wait for a further timeout.
 
     The kernel does not serialize lookups in one directory either. A new mount has none of the names cached.
     """
     directory = short_timeout.path / "folder"
     directory.mkdir()
-    for number in range(250):
+    for number in range(450):
         (directory / f"{number}").touch()
     short_timeout.remount("-o", f"timeout={_TIMEOUT_S:.0f}")
     directory.stat()
-    took = _all_fail(short_timeout, lambda number: (directory / f"{number}").stat(), range(250))
+    took = _all_fail(short_timeout, lambda number: (directory / f"{number}").stat(), range(450))
     sys.stdout.write(
-        f"| 250 lookups in one directory, stopped | {_TIMEOUT_S + 4 + SLACK_S:.0f} s | {took:.1f} s | | 0 |\n"
+        f"| 450 lookups in one directory, stopped | {_TIMEOUT_S + 4 + SLACK_S:.0f} s | {took:.1f} s | | 0 |\n"
     )
     assert took < time_limit(_TIMEOUT_S + 2 * 2 + SLACK_S)
     wait_until(lambda: _works(short_timeout), "it works again", time_limit(20))

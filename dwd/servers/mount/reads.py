@@ -25,7 +25,7 @@ from dwd.wire import messages as wire
 _SMALL_BYTES_MAX: Final = 64 * KIB
 _READS_MAX: Final = 32  # wait; running, and not stalled
 _STALL_S: Final = 0.1
-_RUNNING_BYTES_MAX: Final = 256 * MIB  # wait; with stalled reads: twice a mount's kernel requests and read-ahead
+_RUNNING_BYTES_MAX: Final = 256 * MIB  # wait; with stalled reads: above a mount's kernel requests and read-ahead
 _RETRIES_MAX: Final = 8  # wait; an attempt on unresponsive bricks takes seconds
 _RETRY_S: Final = 0.5
 
