@@ -2,7 +2,8 @@
 
 import errno
 import re
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -18,6 +19,8 @@ from dwfs.client.operation_deadlines import SuspendedDeadline
 from dwfs.client.replies import expect
 from dwfs.engine.namespace import Namespace
 
+Announce: TypeAlias = Callable[[InodeNumber, bytes], Awaitable[object]]
+
 _PART_OR_TEMPORARY: Final = re.compile(PART_NAME.pattern + b"|" + TEMPORARY_NAME.pattern)
 
 
@@ -28,24 +31,30 @@ class UploadAreas:
     _client: Client
     _namespace: Namespace
 
-    async def remove_directory(self, parent: InodeNumber, name: bytes, actor: int = 0) -> None:
-        """Remove a directory that has no entry except an upload area. As DeleteBucket does, this aborts the uploads."""
+    async def remove_directory(
+        self, parent: InodeNumber, name: bytes, actor: int = 0, announce: Announce | None = None
+    ) -> None:
+        """Remove a directory that has no entry except an upload area. As DeleteBucket does, this aborts the uploads.
+
+        An audited mount must `announce` the removals. Otherwise the daemon records them as they arrive, and the journal
+        can get so far ahead that leases are not returned in time.
+        """
         try:
             await self._namespace.remove_directory(parent, name, actor)
         except NamespaceRefusal as refusal:
-            if refusal.number != errno.ENOTEMPTY or not await self._may_be_empty(parent, name):
+            if refusal.number != errno.ENOTEMPTY or not await self._may_be_empty(parent, name, announce):
                 raise
             await self._namespace.remove_directory(parent, name, actor)
 
-    async def _may_be_empty(self, parent: InodeNumber, name: bytes) -> bool:
+    async def _may_be_empty(self, parent: InodeNumber, name: bytes, announce: Announce | None) -> bool:
         try:
-            return await self._remove_area(parent, name)
+            return await self._remove_area(parent, name, announce)
         except NamespaceRefusal as refusal:
             if refusal.number not in {errno.ENOENT, errno.ESTALE}:
                 raise
             return True  # the gateway has ended an upload meanwhile
 
-    async def _remove_area(self, parent: InodeNumber, name: bytes) -> bool:
+    async def _remove_area(self, parent: InodeNumber, name: bytes, announce: Announce | None) -> bool:
         """Remove a directory's only entry if it is an area with nothing but uploads, and return whether it was."""
         directory = await self._lookup(parent, name)
         if directory is None or directory.size != 1:
@@ -61,7 +70,11 @@ class UploadAreas:
                 for part_name, part in await self._entries(upload):
                     if not (part.is_regular and _PART_OR_TEMPORARY.fullmatch(part_name)):
                         return False
+                    if announce is not None:
+                        await announce(upload.number, part_name)
                     await self._namespace.unlink(upload.number, part_name)
+                if announce is not None:
+                    await announce(area.number, upload_id)
                 await self._namespace.remove_directory(area.number, upload_id)
         await self._namespace.remove_directory(directory.number, UPLOADS_DIRECTORY)
         return True

@@ -291,7 +291,8 @@ class Operations(pyfuse3.Operations):
         if self._auditor.is_active:
             await self._auditor.announce(Action.REMOVE, ctx, self._number(parent_inode), name)
         actor = self._engine.actors.of_thread(ctx.pid)
-        await self._engine.upload_areas.remove_directory(self._number(parent_inode), name, actor)
+        announce = partial(self._auditor.announce, Action.REMOVE, ctx) if self._auditor.is_active else None
+        await self._engine.upload_areas.remove_directory(self._number(parent_inode), name, actor, announce)
         if not self._coherence.exclusive:
             self._nodes.removed(self._name(parent_inode, name))
 

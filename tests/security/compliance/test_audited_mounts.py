@@ -10,6 +10,7 @@ import pytest
 
 from dwd.model.cluster_version import NEWEST
 from dwd.model.mount_audit import UNRECORDED, Action, Principal
+from dwd.model.upload_names import UPLOADS_GID
 from dwd.statemachine.schema import commands, file_commands
 from dwd.wire import messages as wire
 from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
@@ -369,3 +370,16 @@ def test_an_audited_directory_works_with_gateways_disk_caches_and_backups(volume
     restored.request("backup restore", tmp_path / "backups")
     assert (restored.mount() / "ward/scan").read_bytes() == scan
     assert actions(restored) == [("open", "/ward/scan")]
+
+
+@pytest.mark.long
+def test_rmdir_records_the_removal_of_unfinished_uploads_once(ward):
+    upload = "/bucket/.dwfs-uploads/" + "0" * 32
+    (ward.path / upload[1:]).mkdir(parents=True)
+    durably(ward.path / upload[1:] / "00001", b"x")
+    os.chown(ward.path / "bucket/.dwfs-uploads", -1, UPLOADS_GID)
+    ward.remount()
+    (ward.path / "bucket").rmdir()
+    ward.request("snapshot create", "flushed")
+    removed = [path for action, path in actions(ward) if action == "remove"]
+    assert removed == ["/bucket", f"{upload}/00001", upload, "/bucket/.dwfs-uploads"]

@@ -140,13 +140,16 @@ def page(inode, *names, complete=True):
     return Entries(tuple(SimpleNamespace(name=name, inode=inode, cookie=3) for name in names), complete)
 
 
-async def test_rmdir_removes_any_number_of_uploaded_parts(autojump_clock, daemon, monkeypatch):
+async def test_rmdir_announces_and_removes_any_number_of_uploaded_parts(autojump_clock, daemon, monkeypatch):
     monkeypatch.setattr("dwfs.engine.upload_areas.check_unsealed", Mock())
     inode = Mock(size=1, gid=UPLOADS_GID)
     replies = Found(inode), Found(inode), page(inode, b"0" * 32), page(inode, b"00001", b"00002")
     rmdir = AsyncMock(side_effect=[NamespaceRefusal(errno.ENOTEMPTY), None, None, None])
     namespace = Mock(unlink=daemon.slowly(None, None), remove_directory=rmdir)
-    await as_request(UploadAreas(Mock(call=AsyncMock(side_effect=replies)), namespace).remove_directory(1, b"bucket"))
+    engine = Mock(upload_areas=UploadAreas(Mock(call=AsyncMock(side_effect=replies)), namespace), auditor=AsyncMock())
+    await Operations(engine, Mock(), Mock()).rmdir(1, b"bucket", Mock(pid=1))
+    announced = [call.args[-1] for call in engine.auditor.announce.await_args_list]
+    assert announced == [b"bucket", b"00001", b"00002", b"0" * 32]
     assert (namespace.unlink.await_count, rmdir.await_count) == (2, 4)
 
 
