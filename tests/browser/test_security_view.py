@@ -10,7 +10,7 @@ from tests.gateway.harness import add_user
 from tests.harness.ports import free_port
 from tests.mount.volume import durably, dwd, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 HOSTILE = "<img src=x onerror=alert(1)>"
 

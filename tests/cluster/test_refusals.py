@@ -10,7 +10,7 @@ from tests.cluster.machines import Cluster, Machine
 from tests.cluster.refusals import refused, try_to_join
 from tests.mount.volume import dwd, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 
 @pytest.fixture
@@ -50,7 +50,6 @@ def test_used_expired_and_mistyped_join_tokens_are_refused(one_node: Cluster) ->
     one_node.wait_for_voters(4)
 
 
-@pytest.mark.long
 def test_a_join_is_refused_if_another_cluster_listens_at_the_address(
     one_node: Cluster, clusters: Callable[[], Cluster]
 ) -> None:
@@ -70,7 +69,6 @@ def test_a_join_is_refused_if_another_cluster_listens_at_the_address(
     assert member_names(impostor) == ["n1"]
 
 
-@pytest.mark.long
 def test_a_duplicate_node_name_is_refused(one_node: Cluster) -> None:
     """The token remains valid."""
     token, second = one_node.machines[0].token(), one_node.machine()
@@ -81,7 +79,6 @@ def test_a_duplicate_node_name_is_refused(one_node: Cluster) -> None:
     one_node.wait_for_voters(2)
 
 
-@pytest.mark.long
 def test_a_data_directory_of_another_cluster_cannot_join(one_node: Cluster, clusters: Callable[[], Cluster]) -> None:
     """The directory is unchanged, and can still be served."""
     other = clusters()
@@ -102,7 +99,6 @@ def contents(directory: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-@pytest.mark.long
 def test_a_removal_that_would_break_the_quorum_is_refused(one_node: Cluster) -> None:
     """With one of three nodes down, only that node can be removed, even with --force."""
     one_node.grow()
@@ -127,7 +123,6 @@ def third_is_connected(cluster: Cluster) -> bool:
     return connected
 
 
-@pytest.mark.long
 def test_ok_to_stop_refuses_nodes_that_the_quorum_needs(one_node: Cluster) -> None:
     """The command exits with status 1 and gives the reason."""
     one_node.grow()

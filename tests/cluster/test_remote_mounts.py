@@ -257,6 +257,7 @@ def serving(machines: list[Machine], remote: Remote) -> Machine:
     return next(machine for machine in machines if machine.address == address)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["kill", pytest.param("freeze", marks=pytest.mark.long)])
 def test_a_mount_moves_to_another_node_and_loses_nothing(three_nodes: Cluster, mount: Mount, fault: str) -> None:
     """Its node fails under load, returns, and then the mount's new node fails."""

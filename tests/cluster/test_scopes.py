@@ -211,6 +211,7 @@ def test_a_directory_that_cannot_be_bounded_is_refused(node):
     assert (node.request("quota ls")["quotas_total"], node.request("user ls")) == (before[0]["quotas_total"], before[1])
 
 
+@pytest.mark.long
 def test_a_scoped_mount_is_warmed(node, tmp_path):
     (node.path / "warmed").mkdir()
     user = scoped(node, "--path", "/warmed", "--read-only", "--squash")

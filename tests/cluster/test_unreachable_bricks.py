@@ -7,7 +7,7 @@ import pytest
 
 from tests.mount.volume import durably, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def test_a_read_waits_for_the_restart_of_the_node_that_has_its_data(clusters):

@@ -21,7 +21,7 @@ from tests.harness.s3_server import SECRET, USER
 from tests.harness.time_limits import time_limit
 from tests.mount.volume import durably, dwd, wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 MIB = 1 << 20
 OUTAGE_CODES = {"DWFS_BUCKET_UNAVAILABLE", "DWFS_BRICK_MISSING", "DWFS_BRICK_SUSPECTED", "DWFS_SEGMENTS_LOST"}
@@ -47,7 +47,6 @@ def findings(volume):
     }
 
 
-@pytest.mark.long
 def test_streams_use_few_requests_and_the_cache(proxy, url, volumes):
     volume, data = create_volume(volumes, url), os.urandom(64 * MIB)
     durably(volume.path / "f", data)
@@ -83,7 +82,6 @@ def test_streams_use_few_requests_and_the_cache(proxy, url, volumes):
     assert proxy.counts.total() - before <= 1, "a disk is probed every second, but a bucket must not be"
 
 
-@pytest.mark.long
 def test_a_short_outage_is_waited_out(proxy, url, volumes):
     volume, old, new = create_volume(volumes, url, "cache_mib = 0"), os.urandom(3 * MIB), os.urandom(20 * MIB)
     volume.announce("BUCKET_UNAVAILABLE")
@@ -118,7 +116,6 @@ def test_a_short_outage_is_waited_out(proxy, url, volumes):
     assert not (volume.data / "cache").exists()
 
 
-@pytest.mark.long
 def test_metadata_and_locks_work_while_many_reads_wait_for_the_bucket(proxy, url, volumes):
     volume = create_volume(volumes, url, "cache_mib = 0")
     volume.announce("BUCKET_UNAVAILABLE|SEGMENTS_LOST|brick 1001")
@@ -144,7 +141,6 @@ def test_metadata_and_locks_work_while_many_reads_wait_for_the_bucket(proxy, url
         assert [read.result(20) for read in reads] == list(files.values())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["refused", "silent"])
 def test_a_long_outage_fails_operations_and_loses_nothing_synced(proxy, url, volumes, kind):
     volume, data = create_volume(volumes, url), os.urandom(10 * MIB)
@@ -170,7 +166,6 @@ def test_a_long_outage_fails_operations_and_loses_nothing_synced(proxy, url, vol
     assert volume.request("scrub start", "--wait", check=False)["damaged"] == 0
 
 
-@pytest.mark.long
 def test_gc_snapshots_scrub_and_backups_work_on_a_bucket(url, volumes, tmp_path):
     volume, data = create_volume(volumes, url), os.urandom(12 * MIB)
     durably(volume.path / "f", data)
@@ -223,7 +218,6 @@ def test_wrong_settings_are_refused_before_anything_is_written(proxy, url, tmp_p
     assert not proxy.counts["PUT"]
 
 
-@pytest.mark.long
 def test_a_profile_is_used_and_its_secret_is_not_shown(proxy, url, volumes, tmp_path, monkeypatch):
     profile = f"endpoint_url = {proxy.endpoint}\naws_access_key_id = {USER}\naws_secret_access_key = {SECRET}\n"
     (tmp_path / "config").write_text(f"[default]\n{profile.replace(SECRET, 'wrong')}[profile store]\n{profile}")
@@ -244,7 +238,6 @@ def test_a_profile_is_used_and_its_secret_is_not_shown(proxy, url, volumes, tmp_
     assert SECRET not in str([*shown, volume.logs()])
 
 
-@pytest.mark.long
 def test_a_fragmented_file_is_read_with_few_requests(proxy, url, volumes):
     volume, data = create_volume(volumes, url), bytearray(os.urandom(4 * MIB))
     durably(volume.path / "f", data)

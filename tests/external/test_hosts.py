@@ -42,7 +42,7 @@ from tests.security.compliance.audited_mounts import actions, protect
 from tests.security.compliance.profiles import new_key
 
 # ruff: noqa: F811 - the imported fixtures
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def listening(volume):
@@ -58,7 +58,6 @@ async def open_relay(address, secret):
         await tls_connection.ask(secured, OpenRelay(REMOTE_PROTOCOL, Relayed.MOUNT, bytes(32), proof, "", 0), Proof)
 
 
-@pytest.mark.long
 def test_gateways_and_client_only_mounts_survive_a_takeover(options, volumes, gateways, mount, tmp_path):
     first, second = volumes(), volumes()
     servers = [listening(first), listening(second)]
@@ -82,7 +81,6 @@ def test_gateways_and_client_only_mounts_survive_a_takeover(options, volumes, ga
     assert gateway.request(user, "GET", "/v1/fs/before").body == b"13"
 
 
-@pytest.mark.long
 def test_a_warm_standby_waits_out_a_bucket_outage_and_downloads_nothing_more(proxy, options, volumes):
     first, second = volumes(), volumes()
     first.announce("brick|bucket")
@@ -110,7 +108,6 @@ def test_a_warm_standby_waits_out_a_bucket_outage_and_downloads_nothing_more(pro
     assert {path.name: path.read_bytes() for path in second.mount().iterdir()} == {"early": content, "late": b"x"}
 
 
-@pytest.mark.long
 def test_a_silent_connection_is_reopened_and_a_stop_in_an_outage_fails(postgres, url, database, volumes):
     volume = volumes()
     volume.announce("database")
@@ -147,7 +144,6 @@ def test_an_unsynced_change_is_answered_only_once_the_database_has_it(options, d
         client.call(Goodbye())
 
 
-@pytest.mark.long
 def test_a_standby_treats_mount_options_as_the_owner_does(url, options, volumes, tmp_path):
     first, second = volumes(), volumes()
     durably(first.mount(*options) / "file")
@@ -169,7 +165,6 @@ def test_a_standby_treats_mount_options_as_the_owner_does(url, options, volumes,
     second.stop_daemon()
 
 
-@pytest.mark.long
 def test_a_mount_that_starts_during_a_takeover_waits_for_it(options, volumes):
     first, second = volumes(), volumes()
     first.request("serve", "--background", *options)
@@ -178,7 +173,6 @@ def test_a_mount_that_starts_during_a_takeover_waits_for_it(options, volumes):
     durably(second.mount(*options) / "file")
 
 
-@pytest.mark.long
 def test_a_mount_on_a_standby_is_audited_before_and_after_a_takeover(options, volumes, tmp_path):
     first, second = volumes(), volumes()
     second.announce("audit log")  # the former owner's log stays on its host
@@ -197,7 +191,6 @@ def test_a_mount_on_a_standby_is_audited_before_and_after_a_takeover(options, vo
     assert ("resume", "/chart") in actions(second, "--user", "doctor")
 
 
-@pytest.mark.long
 def test_a_lost_standby_or_owner_is_reported_until_it_returns_or_is_replaced(options, volumes):
     first, second, third = volumes(), volumes(), volumes()
 
@@ -222,7 +215,6 @@ def test_a_lost_standby_or_owner_is_reported_until_it_returns_or_is_replaced(opt
     assert "DWFS_STANDBY_UNAVAILABLE" not in codes(second)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not can_make_disks(), reason="needs loop devices")
 def test_an_owner_with_a_full_disk_yields_to_a_standby(options, volumes):
     first, second = volumes(), volumes()

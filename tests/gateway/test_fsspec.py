@@ -85,6 +85,7 @@ def test_a_failed_writer_or_transaction_keeps_the_old_file(fs, home_dir):
     assert fs.cat_file(path) == b"new"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("compression", [None, "gzip"])
 @pytest.mark.parametrize(("mode", "data"), [("wb", b"new"), ("wt", "new")])
 def test_a_failure_behind_wrappers_keeps_the_old_file(fs, options, home_dir, compression, mode, data):
@@ -97,6 +98,7 @@ def test_a_failure_behind_wrappers_keeps_the_old_file(fs, options, home_dir, com
         assert fs.cat_file(url) == b"old"
 
 
+@pytest.mark.long
 def test_a_failure_inside_pandas_keeps_the_old_file(fs, options, home_dir):
     for name in ("f.csv", "f.csv.gz"):
         fs.pipe_file(url := f"dwfs://{home_dir.name}/{name}", b"old")
@@ -146,6 +148,7 @@ def test_moves_rename_and_removal_does_not_follow_links(fs, home_dir):
     assert fs.find(top) == [f"{top}/kept/f"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("source", "target"),
     [("d/*", "d/"), ("d/*", "d/sub/"), ("d/", "d"), ("d/", "d/sub"), ("d/", "alias"), (["d/f"], ["d/f"])],
@@ -168,6 +171,7 @@ def test_a_directory_is_not_merged_into_its_parent(fs, home_dir):
     assert sorted(fs.cat(fs.find(home_dir.name)).values()) == [b"inner", b"outer"]
 
 
+@pytest.mark.long
 def test_several_paths_are_moved_with_lists_and_globs(fs, home_dir):
     top = f"/{home_dir.name}"
     fs.pipe({f"{top}/{name}": name.encode() for name in ("a/f[1]", "a/s/g", "b/s/h", "c/g")})

@@ -28,6 +28,7 @@ def unfinished(site, s3, home_dir):
     return site.volume.path / name
 
 
+@pytest.mark.long
 def test_unfinished_uploads_do_not_stop_the_owner_through_rest(site, unfinished):
     files, path = fsspec.filesystem("dwfs", endpoint=site.gateway.url, token=site.alice.token), f"/{unfinished.name}"
     assert (files.find(path), files.du(path)) == ([f"{path}/limited/a.csv"], 1)
@@ -63,6 +64,7 @@ def test_a_user_cannot_hide_a_directory_under_the_reserved_name(home_dir):
         home_dir.rmdir()
 
 
+@pytest.mark.long
 def test_multipart_uploads_count_once_against_a_quota(site, s3, bucket):
     site.volume.request("quota set", f"/{bucket}", "--bytes", "20M")
     bodies = [os.urandom(5 * MIB), os.urandom(MIB + 1000)]
@@ -74,6 +76,7 @@ def test_multipart_uploads_count_once_against_a_quota(site, s3, bucket):
     upload_in_parts(s3, bucket, "last", [bytes(MIB - 1)])  # too small to be cloned
 
 
+@pytest.mark.long
 def test_a_prefix_that_is_not_listed_does_not_block_a_key(s3, bucket, home_dir):
     keys = ("put/x", "deep/er/x", "parts/x", "private/x", "used/x", "used/below/x")
     for key in keys:
@@ -88,6 +91,7 @@ def test_a_prefix_that_is_not_listed_does_not_block_a_key(s3, bucket, home_dir):
     assert listed(s3, bucket, Delimiter="/") == ["deep", "parts", "private/", "put", "used/"]
 
 
+@pytest.mark.long
 def test_the_key_of_a_sealed_directory_can_be_stored_again(site, s3, bucket, home_dir):
     s3.put_object(Bucket=bucket, Key="marked/", ContentType="application/x-directory")
     s3.put_object(Bucket=bucket, Key="implicit/file")

@@ -94,6 +94,7 @@ def test_the_etag_follows_the_contents_and_not_the_attributes(call, home_dir):
     assert call("DELETE", "moved", headers={"If-Match": call("HEAD", "moved").headers["ETag"]}).status == 204
 
 
+@pytest.mark.long
 def test_conditional_writes_lose_no_update(call):
     def create(number):
         return call("PUT", "counter", body=b"0", headers={"If-None-Match": "*"}).status

@@ -18,6 +18,7 @@ from awscrt import checksums
 from tests.gateway.file_names import NAMES
 from tests.gateway.harness import self_signed, url_of
 from tests.gateway.s3_client import MIB, bucket, code_of, fetch, listed, read, s3, upload_in_parts
+from tests.harness.sizes import size
 from tests.mount.volume import run_admin_command, wait_until
 
 __all__ = ["bucket", "s3"]
@@ -90,6 +91,7 @@ def test_checksums_are_verified_and_returned(s3, bucket, algorithm):
     assert read(s3, bucket, "k") == b"data"
 
 
+@pytest.mark.long
 def test_chunked_uploads_with_trailers_over_tls(site, gateways, bucket, home_dir, tmp_path):
     certificate, key = self_signed(tmp_path)
     gateway = gateways(site.volume.data, "--tls-cert", certificate, "--tls-key", key, ca=certificate)
@@ -237,6 +239,7 @@ def test_an_upload_ages_by_running_time_and_not_by_its_date(site, gateways, s3, 
     s3.abort_multipart_upload(Bucket=bucket, Key="k", UploadId=upload)
 
 
+@pytest.mark.long
 def test_parts_count_against_the_quota_of_their_key(site, s3, bucket, home_dir):
     s3.put_object(Bucket=bucket, Key="small/")
     site.volume.request("quota set", f"/{bucket}/small", "--bytes", "20M")
@@ -264,7 +267,7 @@ def test_a_copy_is_independent_of_its_source_and_checks_preconditions(s3, bucket
 
 def test_listings_agree_with_a_model(s3, bucket, home_dir):
     generator, keys = random.Random(5), set()
-    for _ in range(150):
+    for _ in range(size(40, 150)):
         names = [
             "".join(generator.choices("ab-.0é", k=generator.randint(1, 2))) for _ in range(generator.randint(1, 3))
         ]
@@ -274,7 +277,7 @@ def test_listings_agree_with_a_model(s3, bucket, home_dir):
             s3.put_object(Bucket=bucket, Key=key)
             keys.add(key)
     ordered = sorted(keys, key=str.encode)
-    for _ in range(60):
+    for _ in range(size(12, 60)):
         prefix = generator.choice(ordered)[: generator.randint(0, 5)]
         delimiter, after = generator.choice(["", "/", "/", "-", "/x"]), generator.choice(["", *ordered[::20]])
         expected = {}

@@ -40,6 +40,7 @@ def test_the_encoding_survives_a_touch_but_not_new_contents(s3, bucket, home_dir
     assert "ContentEncoding" not in s3.head_object(Bucket=bucket, Key="k")
 
 
+@pytest.mark.long
 def test_rclone_fetches_a_file_that_was_edited_on_a_mount(site, home_dir, tmp_path):
     env = site.gateway.aws_environment(site.alice, tmp_path)
     remote = f":s3,provider=Other,env_auth,endpoint='{site.gateway.s3_url}':{home_dir.name}"
@@ -87,6 +88,7 @@ def test_a_download_is_one_version_or_fails(site, home_dir, change, completes):
     assert (received == data[: len(received)], len(received) == len(data)) == (True, completes)
 
 
+@pytest.mark.long
 def test_a_copy_is_one_version_or_fails(site, home_dir):
     size, stop = 6 * MIB, threading.Event()
     (home_dir / "file").write_bytes(bytes(size))
@@ -110,6 +112,7 @@ def test_a_copy_is_one_version_or_fails(site, home_dir):
         writer.join()
 
 
+@pytest.mark.long
 def test_parts_that_were_copied_from_different_versions_are_refused(s3, bucket, home_dir):
     (home_dir / "source").write_bytes(b"A" * 6 * MIB)
     where = {"Bucket": bucket, "Key": "copy"}

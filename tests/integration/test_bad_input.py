@@ -64,6 +64,7 @@ def test_a_directory_with_unrelated_files_is_left_unchanged(make_daemon: MakeDae
     assert_refused(make_daemon(data=data), REFUSED, "volume-mismatch", "beach.jpg")
 
 
+@pytest.mark.long
 def test_a_volume_without_its_identity_is_not_recreated(stopped: Daemon) -> None:
     kept = (stopped.data / "identity").read_bytes()
     (stopped.data / "identity").unlink()
@@ -256,6 +257,7 @@ def test_a_newer_format_in_any_file_is_refused_without_changes(stopped: Daemon, 
     assert_refused(stopped, REFUSED, "format-too-new", "99")
 
 
+@pytest.mark.long
 def test_a_torn_tail_of_the_log_is_recovered(stopped: Daemon) -> None:
     """A power failure can leave garbage after the last record."""
     last = max((stopped.data / "wal").glob("*.wal"))
@@ -267,6 +269,7 @@ def test_a_torn_tail_of_the_log_is_recovered(stopped: Daemon) -> None:
     assert_still_works(stopped)
 
 
+@pytest.mark.long
 def test_a_damaged_record_in_mid_log_is_refused_with_its_offset(stopped: Daemon) -> None:
     """The record is neither skipped nor truncated, and the error names the file and the byte."""
     last = max((stopped.data / "wal").glob("*.wal"))

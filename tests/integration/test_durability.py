@@ -25,6 +25,7 @@ def test_a_barrier_makes_acknowledged_changes_durable(daemon: Daemon) -> None:
     assert daemon.statistics()["log.synced_records"] >= records
 
 
+@pytest.mark.long
 def test_a_durable_store_is_synced_before_its_reply(daemon: Daemon) -> None:
     """Covers segment and inline data. The daemon's own later records may remain unsynced."""
     client = daemon.client()

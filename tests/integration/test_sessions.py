@@ -272,6 +272,7 @@ def test_preallocated_inode_numbers_survive_a_daemon_restart(daemon: Daemon) -> 
     daemon.assert_fsck_clean()
 
 
+@pytest.mark.long
 def test_a_retried_store_leaves_no_unreferenced_shards(daemon: Daemon) -> None:
     """Retries get the same reply and leave one segment, even after a kill or with both requests in flight."""
     client = daemon.client()
@@ -360,6 +361,7 @@ def test_other_mounts_are_notified_of_an_orphan(daemon: Daemon) -> None:
     wait_until(lambda: first.inode(inode.number) is None)
 
 
+@pytest.mark.long
 def test_no_lease_is_granted_until_earlier_mounts_have_reconnected(daemon: Daemon) -> None:
     """A mount from before the restart may have been exclusive, with acknowledged changes still to send."""
     first = daemon.client()
@@ -381,6 +383,7 @@ def test_no_lease_is_granted_until_earlier_mounts_have_reconnected(daemon: Daemo
     wait_until(lambda: isinstance(take(), Leased))
 
 
+@pytest.mark.long
 def test_queries_that_wait_for_a_lease_are_bounded(daemon: Daemon) -> None:
     """The limit is per connection, so one cannot use every slot. Queued queries complete when the lease returns."""
     holder, other = daemon.client(), daemon.connect()

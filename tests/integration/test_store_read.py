@@ -169,6 +169,7 @@ def test_a_payload_over_the_limit_ends_the_connection(daemon: Daemon) -> None:
     assert client.inode(number) is not None
 
 
+@pytest.mark.long
 def test_any_two_bricks_may_lose_their_shards(daemon: Daemon) -> None:
     """Fsck names the shards, reads reconstruct the data, and the shards are rebuilt. Losing three causes EIO."""
     client = daemon.client()
@@ -199,6 +200,7 @@ def test_any_two_bricks_may_lose_their_shards(daemon: Daemon) -> None:
     assert daemon.shards() == [shards[1], shards[3], shards[5]]
 
 
+@pytest.mark.long
 def test_flipped_bits_are_detected_on_read_and_repaired(daemon: Daemon) -> None:
     """Fsck reports damage in a shard's body or header, and reads reconstruct the data from the other shards."""
     client = daemon.client()

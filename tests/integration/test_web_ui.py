@@ -143,6 +143,7 @@ def test_a_login_token_can_be_used_only_once(ui_client: UiClient) -> None:
     assert again.request("/ui/events", cookie=cookie)[0] == 401
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["/ui/", "/ui/events", "/ui/session", "/ui/app.js", "/metrics"])
 def test_dns_rebinding_is_rejected(ui_client: UiClient, path: str) -> None:
     """A request with a foreign Host header is refused even with a valid cookie."""

@@ -136,7 +136,7 @@ def test_guarantees_hold_in_shared_directories(monkeypatch):
     for module in ("cache.lease_policy", "engine.leases"):
         monkeypatch.setattr(f"dwfs.{module}.PAUSE_S_MIN", 0.001)
     reached = Counter()
-    for seed in range(size(4, 300)):
+    for seed in range(size(10, 300)):
         print(f"seed {seed}")  # noqa: T201  # shown after a failure
         run_seed(seed, history := History())
         reached += history.reached

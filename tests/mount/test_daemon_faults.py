@@ -43,7 +43,6 @@ CASES: Final[dict[str, tuple[DaemonFault, set[str]]]] = {
     "without memory": (daemon_faults.without_memory, _SUCCEEDS | _FAILS),
     "out of memory": (daemon_faults.out_of_memory, _SUCCEEDS | _FAILS),
 }
-_LONG: Final = {"kept away", "slow", "out of memory"}  # variants of the other three
 
 
 @pytest.fixture(name="short_timeout")
@@ -89,7 +88,7 @@ def _works(volume: Volume) -> bool:
 
 
 @pytest.mark.parametrize(
-    "case", [pytest.param(case, marks=[pytest.mark.long] if case in _LONG else []) for case in CASES]
+    "case", [pytest.param(case, marks=[] if case == "restarting" else [pytest.mark.long]) for case in CASES]
 )
 def test_no_call_hangs_during_a_fault_and_the_mount_recovers(
     case: str, shared_volume: Volume, probes: list[SyscallProbe]

@@ -46,6 +46,7 @@ def test_the_shim_replies_to_syncfs():
     assert struct.unpack("=IiQ", reply) == (16, 0, 2)
 
 
+@pytest.mark.long
 def test_mounting_fails_if_the_shim_is_not_active(volumes):
     volume = volumes()
     (volume.root / "mnt").mkdir()
@@ -73,6 +74,7 @@ def test_umount_waits_until_the_data_is_durable(volume):
     assert (volume.mount() / "f").read_bytes() == b"buffered"
 
 
+@pytest.mark.long
 def test_dirsync_waits_for_the_daemon_on_directory_changes_only(volumes):
     volume = volumes()
     path = volume.mount("-o", "dirsync")

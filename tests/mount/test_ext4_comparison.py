@@ -20,7 +20,7 @@ pytestmark = [
     pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root"),
 ]
 
-_ROUNDS = size(2, 20, "DWFS_TEST_TWINS_ROUNDS")  # each has its own seed
+_ROUNDS = size(1, 20, "DWFS_TEST_TWINS_ROUNDS")  # each has its own seed
 _SEED = os.environ.get("DWFS_TEST_TWINS_SEED", "1")
 _EXAMPLES_AT_ONCE = 10
 _STEPS = 40

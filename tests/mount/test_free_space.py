@@ -12,6 +12,7 @@ from tests.harness.sizes import sampled
 from tests.mount.volume import durably, run, wait_until
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.mount,
     pytest.mark.slow,
     pytest.mark.skipif(os.getuid() != 0, reason="mounting a tmpfs requires root"),
@@ -82,7 +83,6 @@ def _assert_offer_is_true(volume, name):
     assert _write(volume.path / name, wanted) == wanted
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", sampled(range(12), 12))
 def test_the_offered_space_can_be_written_after_any_history(volumes, seed):
     rng = random.Random(seed)
@@ -121,7 +121,6 @@ def test_deleting_a_part_of_every_segment_restores_service(volumes, days):
     assert _write(volume.path / "new", 24 * MIB) == 24 * MIB
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("layout", sampled(["disks", "data directory", "trash"], 3))
 def test_without_inodes_the_volume_is_full_until_files_are_deleted(volumes, layout):
     volume = volumes()
@@ -149,7 +148,6 @@ def test_without_inodes_the_volume_is_full_until_files_are_deleted(volumes, layo
     assert _write(volume.path / "new", 24 * MIB) == 24 * MIB
 
 
-@pytest.mark.long
 def test_a_file_that_a_snapshot_had_is_purged_without_later_ones(volumes):
     volume = _on_disks(volumes(), ["size=64m"] * 6)
     volume.request("trash set", "--days", "1")
@@ -165,7 +163,6 @@ def test_a_file_that_a_snapshot_had_is_purged_without_later_ones(volumes):
     volume.request("trash restore", "/document")
 
 
-@pytest.mark.long
 def test_an_added_brick_is_weighed_by_its_capacity(volumes):
     volume = _on_disks(volumes(), ["size=64m"] * 6)
     disk = str(_disk(volume, volume.root / "large", "size=256m") / "dw")

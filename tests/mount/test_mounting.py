@@ -299,6 +299,7 @@ def test_concurrent_mounts_share_one_newly_started_daemon(volume: Volume) -> Non
     assert [(mountpoint / "shared").read_bytes() for mountpoint in mountpoints] == [b"1"] * len(mountpoints)
 
 
+@pytest.mark.long
 def test_umount_names_a_process_that_holds_the_mount_in_another_namespace(volume: Volume) -> None:
     """A copy in another mount namespace, as in a container, keeps the mount alive. Umount reports it promptly."""
     (volume.path / "file").write_bytes(b"content")

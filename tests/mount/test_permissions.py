@@ -156,6 +156,7 @@ _CREATE_SCRIPT = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("umask", ["022", "077", "0722", "0"])
 @pytest.mark.parametrize("uid", [0, NOBODY], ids=["root", "nobody"])
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from tests.mount.crash_load import Board
 from tests.mount.crash_workers import Load
 from tests.mount.volume import Volume, dwfs, environment, run, wait_until, wait_until_ended
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 _CUTS = size(1, 3, "DWFS_TEST_CUTS")
 _NOTHING_IS_KEPT = 2  # the seed for which the disk keeps only synced data
 
@@ -93,7 +93,6 @@ def test_fsynced_data_survives_a_power_cut_under_load(
     volume.assert_fsck_clean()
 
 
-@pytest.mark.long
 def test_the_check_detects_a_disk_that_ignores_syncs(
     powered_volumes: list[PoweredVolume], volumes: Callable[[], Volume]
 ) -> None:

@@ -113,6 +113,7 @@ def test_links_holes_and_unflushed_data(cached):
     assert warm(top / "empty")["bytes"] == 0
 
 
+@pytest.mark.long
 def test_a_user_warms_only_readable_files(cached):
     write_tree(cached.path)
     cached.root.chmod(0o755)

@@ -48,6 +48,7 @@ def volume(shared_clusters: Callable[[], Cluster]) -> Volume:
     return Volume(node, top, cluster.root / "backups")
 
 
+@pytest.mark.long
 def test_a_restored_backup_keeps_its_groups(volume: Volume, clusters: Callable[[], Cluster]) -> None:
     (volume.top / "a" / "buffered").write_bytes(b"not synced")
     first = volume.node.request("backup create", str(volume.target))

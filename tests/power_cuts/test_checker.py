@@ -9,6 +9,7 @@ from tests.power_cuts.procedures import PROCEDURES
 from tests.power_cuts.runner import procedure_outcome, skipped_sync_outcome
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.slow,
     pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"),
 ]
@@ -21,14 +22,12 @@ def test_a_sync_omitted_while_serving_is_detected(unsynced: str) -> None:
     assert skipped_sync_outcome(unsynced, from_the_start=False, restarts_max=None).losses
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("unsynced", sampled([r"/wal$", r"/data$", r"namespace\.db", r"/identity\.new$"], every=4))
 def test_a_sync_omitted_during_volume_creation_is_detected(unsynced: str) -> None:
     """The syncs follow the renames of the first log file and the identity, or flush the store or the identity."""
     assert skipped_sync_outcome(unsynced, from_the_start=True, restarts_max=_RESTARTS).losses
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", PROCEDURES)
 def test_cluster_procedures_survive_power_cuts(name: str) -> None:
     """They cover log salvage, restore and recovery, snapshots, cluster creation, joining and CA rotation."""

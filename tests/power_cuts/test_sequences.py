@@ -15,7 +15,7 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"),
 ]
 _SCENARIO_RESTARTS = size(5, 40)
-_PAIRS = size(4, 108, "DWFS_TEST_CUTS_PAIRS")  # of 540
+_PAIRS = size(2, 108, "DWFS_TEST_CUTS_PAIRS")  # of 540
 _TRIPLES = size(1, 24)
 _SCENARIO_EVERY = size(101, 1)  # one cut point in this many is tried, plus the first of each kind
 _SEED = seed_of_run("DWFS_TEST_CUTS_SEED")

@@ -24,7 +24,7 @@ def _before(check, report, module, line, statement):
 
 def _in_write(check, report, program, statement):
     """Return a bug in the writes of one program, so that the others still run."""
-    line = "            taken = await self._files.write(fh, off, buf, flags, thread)\n"
+    line = "            if flags == MAPPED:\n                with SuspendedDeadline():\n"
     condition = f"thread and b':{program}' in open(f'/proc/{{thread}}/cmdline', 'rb').read()"
     return _before(check, report, "dwfs/fuse/operations.py", line, f"if {condition}:\n{16 * ' '}{statement}")
 

@@ -12,7 +12,7 @@ from tests.mount.volume import durably, wait_until
 from tests.recovery.commands import backup, command, recover
 from tests.recovery.security_settings import accepts, new_key, profiles
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow]
+pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
 
 def suspended(node):
@@ -75,7 +75,6 @@ def test_settings_are_restored_suspended_and_secrets_need_encryption(started, re
     assert not copy.request("user credential ls", "ann")["credentials"]
 
 
-@pytest.mark.long
 def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restored, tmp_path):
     first, second, third = three_nodes.machines
     wait_until(lambda: "users" in second.request("user ls", check=False), "the node serves")
@@ -102,7 +101,6 @@ def test_the_audit_logs_of_all_nodes_verify_after_a_restore(three_nodes, restore
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
-@pytest.mark.long
 def test_an_unencrypted_volume_has_an_incremental_encrypted_backup(
     started, restored, tmp_path, monkeypatch, compression
 ):
@@ -131,7 +129,6 @@ def test_an_unencrypted_volume_has_an_incremental_encrypted_backup(
     node.request("drill run", "site", "--backup", target, key)
 
 
-@pytest.mark.long
 def test_an_older_backup_gets_later_revocations_and_profiles(started, restored, tmp_path):
     node, target = started(key := new_key(tmp_path / "key")), tmp_path / "target"
     durably(node.mount() / "evidence")
@@ -149,7 +146,6 @@ def test_an_older_backup_gets_later_revocations_and_profiles(started, restored, 
     assert not accepts(copy, ann.token)
 
 
-@pytest.mark.long
 def test_recovery_from_a_checkpoint_keeps_revocations_seals_and_profiles(started, tmp_path):
     node = started(new_key(tmp_path / "key"))
     durably(node.mount() / "evidence")

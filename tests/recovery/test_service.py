@@ -49,6 +49,7 @@ def test_a_source_that_resembles_an_address_is_refused(source, tmp_path):
     assert (done.returncode, "network address" in done.stderr, os.listdir(tmp_path)) == (32, True, ["mnt"])
 
 
+@pytest.mark.long
 @needs_root
 def test_an_fstab_line_creates_nothing_and_can_be_repeated(volumes):
     volume = volumes()

@@ -164,6 +164,7 @@ def test_every_page_of_an_nvd_query_is_imported_or_reported_missing(cli, write, 
     assert "did not return the page" in cli("cve", "import", server.url, status=3)["error"]["message"]
 
 
+@pytest.mark.long
 def test_a_scan_finds_each_installed_copy_of_a_vulnerable_native_library(cli, write, tmp_path):
     products = ("openssl:openssl", "sqlite:sqlite", "postgresql:postgresql", "intel:isa\\-l", "libfuse_project:libfuse")
     items = [
@@ -217,6 +218,7 @@ def test_an_offline_scan_needs_no_network(cli, write, tmp_path, monkeypatch):
     assert latest_scan(tmp_path / "data", time.time()) == (None, None)  # a lock file says nothing about this node
 
 
+@pytest.mark.long
 def test_an_incomplete_scan_is_never_clean(cli, write, monkeypatch):
     scan = ("cve", "scan", "--requirements", write("lock", "attrs==1\n"))
     assert gaps(cli(*scan, status=1)) == ["no-data"]

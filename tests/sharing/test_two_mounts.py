@@ -129,6 +129,7 @@ def test_open_file_description_locks_never_report_a_deadlock(deployment, two_mou
     assert pair[1].result() is None
 
 
+@pytest.mark.long
 def test_more_waiters_than_workers_leave_the_mount_usable(deployment, two_mounts, lockers):
     holder = lockers(two_mounts[0] / "f")
     holder("flock(fd, LOCK_EX)")
@@ -256,6 +257,7 @@ def test_concurrent_appends_are_whole_and_in_order(two_mounts, open_mode):
         assert len(lines) == sum(map(len, written))
 
 
+@pytest.mark.long
 def test_a_close_by_another_thread_does_not_divide_a_cached_append(two_mounts):
     with ThreadPoolExecutor(2) as pool, open_file(two_mounts[0] / "log", os.O_RDWR) as log:
         writers = [
@@ -432,6 +434,7 @@ def test_xattr_create_and_replace_are_atomic(two_mounts):
         os.setxattr(two_mounts[1] / "f", "user.absent", b"", os.XATTR_REPLACE)
 
 
+@pytest.mark.long
 def test_files_deleted_through_another_mount_are_freed_unless_they_are_open(two_mounts):
     def inodes():
         space = os.statvfs(two_mounts[1])

@@ -132,6 +132,7 @@ def test_the_end_of_a_grant_stops_opens_changes_and_cached_reads(ward):
     assert chart.read_bytes() == SECRET
 
 
+@pytest.mark.long
 def test_nothing_opens_while_the_log_cannot_be_written(ward):
     chart = ward.path / "ward/chart"
     assert chart.read_bytes() == SECRET

@@ -331,6 +331,7 @@ def kill_when(path: Path, log_bytes: int) -> tuple[int, int]:
     return indexes["durable"], indexes["begun"]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_kill_9_during_a_flush_is_atomic(path: Path) -> None:
     """At each of five kill points the store holds one complete batch and its index. No durable batch is lost."""
