@@ -7,6 +7,7 @@ import time
 import pytest
 
 from tests.gateway.harness import add_user
+from tests.harness.time_limits import time_limit
 from tests.mount.volume import wait_until
 from tests.recovery.security_settings import new_key
 
@@ -50,7 +51,7 @@ def _write(site, files, *names):
         with open(os.open(site.path / name, os.O_WRONLY | os.O_CREAT), "wb") as file:
             file.write(files[name])
             os.fsync(file)
-        assert time.monotonic() - started < _RESUME_S
+        assert time.monotonic() - started < time_limit(_RESUME_S)
 
 
 def _check(site, files):
