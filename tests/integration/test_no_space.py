@@ -19,6 +19,7 @@ from tests.integration.metrics_page import scrape
 from tests.integration.mount_client import MountClient, Refused, make_file
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.mount,
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to mount a small disk"),
 ]
@@ -101,7 +102,6 @@ def test_a_full_volume_refuses_and_recovers(make_daemon: MakeDaemon, small_disk:
     daemon.assert_fsck_clean()
 
 
-@pytest.mark.long
 def test_pipelined_stores_do_not_overrun_the_reserve(make_daemon: MakeDaemon, small_disk: Path) -> None:
     """Concurrent stores see each other's reservations, so some are refused and the log keeps its reserve."""
     daemon = make_daemon(data=small_disk / "data").start()
@@ -120,7 +120,6 @@ def test_pipelined_stores_do_not_overrun_the_reserve(make_daemon: MakeDaemon, sm
     daemon.assert_fsck_clean()
 
 
-@pytest.mark.long
 def test_low_metadata_space_refuses_creation_but_allows_deletion(
     make_daemon: MakeDaemon, tiny_disk: Path, tmp_path: Path
 ) -> None:
@@ -150,7 +149,6 @@ def test_low_metadata_space_refuses_creation_but_allows_deletion(
     assert daemon.is_alive()
 
 
-@pytest.mark.long
 def test_creating_a_volume_on_a_full_disk_fails_with_the_cause(tiny_disk: Path) -> None:
     """It succeeds once space is freed."""
     fill_disk(tiny_disk / "ballast")
@@ -184,7 +182,6 @@ def _repeat_until_refused(change: Callable[[int], object], ballast: Path) -> int
     raise AssertionError("no change was refused")
 
 
-@pytest.mark.long
 def test_a_full_data_disk_refuses_changes_before_deletions_and_service_resumes(
     make_daemon: MakeDaemon, tiny_disk: Path, tmp_path: Path
 ) -> None:
@@ -222,7 +219,6 @@ def test_a_full_data_disk_refuses_changes_before_deletions_and_service_resumes(
     daemon.assert_fsck_clean()
 
 
-@pytest.mark.long
 def test_a_daemon_stops_cleanly_on_a_full_disk(make_daemon: MakeDaemon, small_disk: Path) -> None:
     daemon = make_daemon(data=small_disk / "data").start()
     client = daemon.client()

@@ -82,6 +82,7 @@ def test_names_are_limited_to_255_bytes(directory: Path) -> None:
     assert sorted(os.listdir(base)) == [b"link", longest]
 
 
+@pytest.mark.long
 def test_a_listing_is_complete_during_concurrent_changes(directory: Path) -> None:
     """Every entry that exists throughout the listing appears exactly once."""
     expected = {f"stays-{number:04}" for number in range(3000)}
@@ -105,6 +106,7 @@ def test_a_listing_is_complete_during_concurrent_changes(directory: Path) -> Non
     assert seen_others > 0
 
 
+@pytest.mark.long
 def test_removing_while_listing(directory: Path) -> None:
     """Removing 5,000 entries with `rm -r` misses none, although it deletes them during the listing."""
     tree = directory / "tree"
@@ -115,6 +117,7 @@ def test_removing_while_listing(directory: Path) -> None:
     assert not tree.exists()
 
 
+@pytest.mark.long
 def test_concurrent_directory_scans_are_independent(directory: Path) -> None:
     """A new scan also sees new entries."""
     for number in range(500):
@@ -129,6 +132,7 @@ def test_concurrent_directory_scans_are_independent(directory: Path) -> None:
     assert "new" in os.listdir(directory)
 
 
+@pytest.mark.long
 def test_deep_tree(directory: Path) -> None:
     """A tree of 200 levels, with a path longer than PATH_MAX, can be created, walked and removed."""
     directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)

@@ -120,6 +120,7 @@ def test_injected_bugs_are_detected(
         _histories(0, range(first, _FOUND_WITHIN))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "first"),
     [

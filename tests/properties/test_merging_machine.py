@@ -123,6 +123,7 @@ def test_regions_converge_under_any_order_of_rules() -> None:
     run_state_machine_as_test(Regions, settings=_SETTINGS)
 
 
+@pytest.mark.long
 def test_the_machine_detects_changes_applied_in_arrival_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two regions then differ, which is detected before all regions have caught up."""
     monkeypatch.setattr(commutativity, "non_commuting", lambda *_: set())

@@ -107,6 +107,7 @@ def make_directories(root, *names):
         (root / name).mkdir(parents=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flags", [0, RENAME_NOREPLACE], ids=["replace", "noreplace"])
 @pytest.mark.parametrize("target_directory", ["new", "cur"])
 def test_only_one_of_several_racing_renames_succeeds(two_mounts, hides_callers, target_directory, flags):

@@ -20,6 +20,7 @@ def broken_system(_work: Path, _paths: Sequence[Path]) -> nullcontext[None]:
     raise SystemExit("no server")
 
 
+@pytest.mark.long
 def test_a_run_continues_after_a_system_fails_to_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -280,6 +280,7 @@ def test_a_shard_can_always_be_removed(brick: BrickDirectory, monkeypatch: pytes
     assert not file_of(brick).exists()
 
 
+@pytest.mark.long
 def test_another_process_opening_a_spare_does_not_kill_the_daemon(brick: BrickDirectory) -> None:
     """The kernel notifies the holder of the file lease with a signal that is fatal by default."""
     opener_script = """
