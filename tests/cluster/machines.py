@@ -280,6 +280,11 @@ class Cluster:
         for machine in self.machines[1:]:
             machine.wait_until_listening()
         self.wait_for_voters(count)
+        if count > 1:  # a node can become a voter before it has registered its bricks
+            wait_until(
+                lambda: len(first.request("brick ls", check=False).get("bricks", ())) >= count * _BRICKS,
+                "all bricks are registered",
+            )
 
     def grow(self) -> Machine:
         """Join and start one more node."""
