@@ -38,6 +38,7 @@ def test_nodes_are_checked_drained_and_lost_in_every_group(clusters: Callable[[]
     wait_until(lambda: not any(map(shard_files, fourth.bricks)), "the bricks of n4 are empty", 60)
     wait_until(lambda: _replicas(first)[0] == "ok" and "n4" not in _replicas(first)[1], "its replica has moved", 60)
     first.request("node remove", "n4")
+    fourth.stop()  # it would wait for a leader forever
 
     assert any(map(shard_files, third.bricks))
     third.kill()
