@@ -1,0 +1,1 @@
+"""The C extension that moves file data without the GIL. See docs/internals/native-data-path.md."""
