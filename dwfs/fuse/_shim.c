@@ -56,10 +56,10 @@ static uint64_t last_lock_owner;
 static pid_t last_closer;
 static uint64_t last_statfs_inode;
 
-#define DEFER(name, request, ...)                                                  \
-    do {                                                                           \
-        const uint64_t values[] = {__VA_ARGS__};                                   \
-        defer(name, request, values, (int)(sizeof values / sizeof values[0]));     \
+#define DEFER(name, request, ...)                                              \
+    do {                                                                       \
+        const uint64_t values[] = {__VA_ARGS__};                               \
+        defer(name, request, values, (int)(sizeof values / sizeof values[0])); \
     } while (0)
 
 static void defer(const char *name, fuse_req_t request, const uint64_t *arguments, int count)
@@ -164,18 +164,28 @@ static bool take_entry(PyObject *result, PyObject *callback, struct fuse_entry_p
 {
     unsigned long long number = 0, mode = 0, links = 0, uid = 0, gid = 0, device = 0, size = 0, blocks = 0, block = 0;
     long long atime = 0, mtime = 0, ctime = 0;
-    bool is_cached = result != NULL && result != Py_None &&
-                     PyArg_ParseTuple(result, "d|dKKKKKKKKKLLL", &entry->entry_timeout, &entry->attr_timeout, &number,
-                                      &mode, &links, &uid, &gid, &device, &size, &blocks, &block, &atime, &mtime, &ctime);
+    bool is_cached =
+        result != NULL && result != Py_None &&
+        PyArg_ParseTuple(result, "d|dKKKKKKKKKLLL", &entry->entry_timeout, &entry->attr_timeout, &number, &mode, &links,
+                         &uid, &gid, &device, &size, &blocks, &block, &atime, &mtime, &ctime);
     if (PyErr_Occurred()) { /* the handler runs the same code, and ends the mount if that fails again */
         PyErr_WriteUnraisable(callback);
     }
     Py_XDECREF(result);
     entry->ino = number;
     entry->attr = (struct stat){
-        .st_ino = number, .st_mode = mode, .st_nlink = links, .st_uid = uid, .st_gid = gid, .st_rdev = device,
-        .st_size = size, .st_blocks = blocks, .st_blksize = block,
-        .st_atim = as_timespec(atime), .st_mtim = as_timespec(mtime), .st_ctim = as_timespec(ctime),
+        .st_ino = number,
+        .st_mode = mode,
+        .st_nlink = links,
+        .st_uid = uid,
+        .st_gid = gid,
+        .st_rdev = device,
+        .st_size = size,
+        .st_blocks = blocks,
+        .st_blksize = block,
+        .st_atim = as_timespec(atime),
+        .st_mtim = as_timespec(mtime),
+        .st_ctim = as_timespec(ctime),
     };
     return is_cached;
 }
@@ -185,9 +195,10 @@ static void on_lookup(fuse_req_t request, fuse_ino_t parent, const char *name)
 {
     struct fuse_entry_param entry = {0};
     PyGILState_STATE state = PyGILState_Ensure();
-    bool is_cached = cached_lookup != NULL &&
-                     take_entry(PyObject_CallFunction(cached_lookup, "KyI", (unsigned long long)parent, name, last_thread),
-                                cached_lookup, &entry);
+    bool is_cached =
+        cached_lookup != NULL &&
+        take_entry(PyObject_CallFunction(cached_lookup, "KyI", (unsigned long long)parent, name, last_thread),
+                   cached_lookup, &entry);
     PyGILState_Release(state);
     if (is_cached) {
         fuse_reply_entry(request, &entry);
@@ -276,8 +287,8 @@ static struct fuse_lowlevel_ops completed(const struct fuse_lowlevel_ops *given,
 }
 
 /* Assembler labels are needed because libfuse 3.17 defines these names as macros or with private types. */
-EXPORTED struct fuse_session *new_session(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t, void *)
-    __asm__("fuse_session_new");
+EXPORTED struct fuse_session *new_session(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t,
+                                          void *) __asm__("fuse_session_new");
 EXPORTED struct fuse_session *new_versioned_session(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t,
                                                     void *, void *) __asm__("fuse_session_new_versioned");
 EXPORTED void process_buffer(struct fuse_session *, const struct fuse_buf *) __asm__("fuse_session_process_buf");
@@ -324,16 +335,40 @@ void process_buffer(struct fuse_session *session, const struct fuse_buf *buffer)
 
 /* The Python module; _shim.pyi describes its functions. */
 
-static PyObject *py_is_active(PyObject *module, PyObject *unused) { return PyBool_FromLong(is_active); }
-static PyObject *py_write_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_write_flags); }
-static PyObject *py_xattr_flags(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_xattr_flags); }
-static PyObject *py_lock_owner(PyObject *module, PyObject *unused) { return PyLong_FromLongLong(last_lock_owner); }
-static PyObject *py_closer(PyObject *module, PyObject *unused) { return PyLong_FromLong(last_closer); }
+static PyObject *py_is_active(PyObject *module, PyObject *unused)
+{
+    return PyBool_FromLong(is_active);
+}
+
+static PyObject *py_write_flags(PyObject *module, PyObject *unused)
+{
+    return PyLong_FromLong(last_write_flags);
+}
+
+static PyObject *py_xattr_flags(PyObject *module, PyObject *unused)
+{
+    return PyLong_FromLong(last_xattr_flags);
+}
+
+static PyObject *py_lock_owner(PyObject *module, PyObject *unused)
+{
+    return PyLong_FromLongLong(last_lock_owner);
+}
+
+static PyObject *py_closer(PyObject *module, PyObject *unused)
+{
+    return PyLong_FromLong(last_closer);
+}
+
 static PyObject *py_statfs_inode(PyObject *module, PyObject *unused)
 {
     return PyLong_FromUnsignedLongLong(last_statfs_inode);
 }
-static PyObject *py_thread(PyObject *module, PyObject *unused) { return PyLong_FromUnsignedLong(last_thread); }
+
+static PyObject *py_thread(PyObject *module, PyObject *unused)
+{
+    return PyLong_FromUnsignedLong(last_thread);
+}
 
 static int write_notifications(int descriptor, const char *next, const char *end)
 {
@@ -513,4 +548,7 @@ static PyMethodDef functions[] = {
 
 static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_shim", .m_size = -1, .m_methods = functions};
 
-PyMODINIT_FUNC PyInit__shim(void) { return PyModule_Create(&definition); }
+PyMODINIT_FUNC PyInit__shim(void)
+{
+    return PyModule_Create(&definition);
+}
