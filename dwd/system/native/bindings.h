@@ -15,3 +15,10 @@ SSL_CTX *context_of(PyObject *object);
  */
 struct connection *borrow_connection(PyObject *object);
 void return_connection(PyObject *object);
+
+/* Sets the OSError for a result of connection.h, and returns NULL. */
+PyObject *raise_connection_error(int error);
+
+/* Each adds the names of one file to the module, and returns 0, or -1 with an exception set. */
+int add_connection(PyObject *module);
+int add_tls_context(PyObject *module);

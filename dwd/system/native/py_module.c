@@ -3,7 +3,18 @@
 
 static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_native", .m_size = -1};
 
+static int (*const parts[])(PyObject *) = {
+    add_connection,
+    add_tls_context,
+};
+
 PyMODINIT_FUNC PyInit__native(void)
 {
-    return PyModule_Create(&definition);
+    PyObject *module = PyModule_Create(&definition);
+    for (size_t i = 0; module && i < Py_ARRAY_LENGTH(parts); i++) {
+        if (parts[i](module) < 0) {
+            Py_CLEAR(module);
+        }
+    }
+    return module;
 }
