@@ -19,7 +19,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, TypeVar
 
-from scripts.benchmarks import timed_rows
+from scripts.benchmarks import process_usage, timed_rows
 from scripts.benchmarks.command_line import MIB
 from scripts.benchmarks.mount import NEEDS_ROOT, Row, Skipped, SmallFiles, drop_caches
 from scripts.benchmarks.systems import wait_for
@@ -78,13 +78,16 @@ def _machine_seconds() -> tuple[float, float]:
 
 
 def measured(name: str, job: Callable[[], float]) -> Iterator[Row]:
-    """Run a job that returns its units of work, and yield its rate, processor time and steal time."""
+    """Run a job that returns its units of work, and yield its rate, processor time, steal time and memory."""
+    usages = process_usage.sample()
     before, began = _machine_seconds(), time.perf_counter()
     units = job()
     seconds, after = time.perf_counter() - began, _machine_seconds()
+    figures = process_usage.figures(usages, process_usage.sample(), units)
     yield name, units / seconds
     yield name + CPU, 1e6 * (after[0] - before[0]) / units
     yield name + STEAL, 100 * (after[1] - before[1]) / seconds / (os.cpu_count() or 1)
+    yield from ((name + suffix, value) for suffix, value in figures.items())
 
 
 def _cold(setting: Setting, name: str, job: Callable[[], float]) -> Iterator[Row]:

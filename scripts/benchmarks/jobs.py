@@ -1,12 +1,14 @@
-"""Time whole jobs on dwfs, JuiceFS and MooseFS, each with two mounts, in interleaved rounds.
+"""Time whole jobs on dwfs, JuiceFS, MooseFS and GlusterFS, each with two mounts, in interleaved rounds.
 
 Systems:
   dwfs-shared   one node, 4+2 on six bricks
   dwfs-cluster  three nodes, 4+2 on six bricks, mounted through the two followers
   dwfs-client   the same nodes, with a client-only mount of each follower
+  dwfs-encrypted    like dwfs-cluster, with an encrypted volume
   dwfs-regulated    like dwfs-shared, with the features in `bench regulated --help`
   dwfs-nojournal    like dwfs-shared, without the local journal
   juicefs, moosefs  as in `bench peers --help`
+  glusterfs     dispersed (erasure coded), 4+2 on six bricks; see `bench peers --help`
   empty         one mount of a pyfuse3 file system that stores no data, for the jobs that need none
 
 With --external, the systems are instead dwfs-owner, dwfs-standby and juicefs, each on two hosts with the same MinIO and
@@ -14,7 +16,9 @@ PostgreSQL servers. The name of a dwfs system says which host has the first moun
 
 A job that changes files ends when the other mount shows its last change. Each rate is reported with the processor time
 of the whole machine for each file, megabyte or operation, and with the steal time. A ratio compares a rate with the
-better peer's in the same round. A job that fails or times out is reported, and the exit status is then 1.
+better of JuiceFS and MooseFS in the same round. For streams, and in the JSON file for every job, the report adds the
+processor time of the system's own processes and of the daemons' event loops, and the peak memory of the largest
+process. A job that fails or times out is reported, and the exit status is then 1.
 
 Run as root on an idle machine, with 30 GiB free in a DIR that other users can enter. All servers run in a private
 network namespace that has only the loopback interface.
@@ -33,7 +37,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from scripts.benchmarks import job_steps, ratios, regulated, systems, two_hosts
+from scripts.benchmarks import job_steps, process_usage, ratios, regulated, systems, two_hosts
 from scripts.benchmarks.command_line import SCRATCH_HELP, name_list, new_parser, positive, write_json
 from scripts.benchmarks.compare import Column, missing_programs, print_problems, scratch
 from scripts.benchmarks.job_steps import CPU, GROUPS, STEAL
@@ -44,6 +48,7 @@ from tests.mount.empty_file_system import mounted_empty
 Runs: TypeAlias = Mapping[str, Mapping[str, Sequence[float]]]  # by system and row, a value for each round
 
 EMPTY: Final = "empty"
+ENCRYPTED: Final = "dwfs-encrypted"
 NEED_DATA: Final = ("shuffled_read", "clone", "install", "pgbench")
 
 
@@ -61,10 +66,12 @@ SYSTEMS: Final[dict[str, systems.System]] = {
     ratios.SHARED: systems.dwfs,
     ratios.CLUSTER: systems.dwfs_cluster,
     "dwfs-client": partial(systems.dwfs_cluster, is_client_only=True),
+    ENCRYPTED: partial(systems.dwfs_cluster, is_encrypted=True),
     "dwfs-regulated": regulated.volume,
     "dwfs-nojournal": partial(systems.dwfs, options="nojournal"),
     "juicefs": systems.juicefs,
     "moosefs": systems.moosefs,
+    "glusterfs": systems.glusterfs,
     EMPTY: _empty,
 }
 EXTERNAL: Final[dict[str, systems.System]] = {
@@ -74,6 +81,12 @@ EXTERNAL: Final[dict[str, systems.System]] = {
 }
 MEAN: Final = "geometric mean"
 TIMEOUT_S: Final = 600
+USAGE_LABELS: Final = {
+    process_usage.PROCESSES: "all processes, CPU µs per MB",
+    process_usage.LOOPS: "all daemons' event loops, CPU µs per MB",
+    process_usage.BUSIEST_LOOP: "busiest daemon's event loop, CPU µs per MB",
+    process_usage.PEAK_MEMORY: "largest process, peak MiB",
+}
 
 
 def ratios_to_best_peer(runs: Runs, rounds: int) -> dict[str, dict[str, list[float]]]:
@@ -88,8 +101,15 @@ def ratios_to_best_peer(runs: Runs, rounds: int) -> dict[str, dict[str, list[flo
     return found
 
 
+def encrypted_to_plain(runs: Runs, rounds: int) -> dict[str, list[float]]:
+    """Return each round's ratio of the encrypted cluster to the plain one, for the jobs that both always completed."""
+    encrypted, plain = runs.get(ENCRYPTED, {}), runs.get(ratios.CLUSTER, {})
+    jobs = [job for job in _jobs(runs) if len(encrypted.get(job, ())) == len(plain.get(job, ())) == rounds]
+    return {job: [encrypted[job][i] / plain[job][i] for i in range(rounds)] for job in jobs}
+
+
 def _jobs(runs: Runs) -> list[str]:
-    return list(dict.fromkeys(row for rows in runs.values() for row in rows if not row.endswith((CPU, STEAL))))
+    return list(dict.fromkeys(row for rows in runs.values() for row in rows if ":" not in row))
 
 
 def _spread(values: Sequence[float], spec: str) -> str:
@@ -98,7 +118,7 @@ def _spread(values: Sequence[float], spec: str) -> str:
 
 
 def report(runs: Runs, rounds: int) -> Iterator[str]:
-    """Yield Markdown tables of the rates and of the ratios, as medians with their ranges."""
+    """Yield Markdown tables of the rates, the ratios and the cost of streams, as medians with their ranges."""
 
     def cell(rows: Mapping[str, Sequence[float]], job: str) -> str:
         if job not in rows:
@@ -110,6 +130,14 @@ def report(runs: Runs, rounds: int) -> Iterator[str]:
     if found := ratios_to_best_peer(runs, rounds):
         lines = [[job, *(_spread(rows[job], ".2f") for rows in found.values())] for job in _jobs(found)]
         yield from ratios.markdown(["ratio to the better peer", *found], lines)
+    if lines := [[job, _spread(values, ".2f")] for job, values in encrypted_to_plain(runs, rounds).items()]:
+        yield from ratios.markdown([f"ratio to {ratios.CLUSTER}", ENCRYPTED], lines)
+    for job in (job for job in _jobs(runs) if job.endswith("_streams_MBs")):
+        lines = [
+            [label, *(_spread(rows[job + suffix], ",.0f") if job + suffix in rows else "" for rows in runs.values())]
+            for suffix, label in USAGE_LABELS.items()
+        ]
+        yield from ratios.markdown([job, *runs], lines)
 
 
 def parse(argv: Sequence[str]) -> argparse.Namespace:
@@ -160,6 +188,7 @@ def main(argv: Sequence[str]) -> int:
                 "size": asdict(size),
                 "runs": runs,
                 "ratios": ratios_to_best_peer(runs, number),
+                "encrypted_to_plain": encrypted_to_plain(runs, number),
                 "skipped": {column.name: column.results.skipped for column in columns if column.results.skipped},
                 "failures": {column.name: column.failures for column in columns if column.failures},
             }

@@ -32,10 +32,9 @@ def volume(work: Path, paths: Sequence[Path], *, mounts_replica: bool = False) -
     """Mount the volume twice in its primary region, or once in each region."""
     primary, replica = nodes = [work / "east", work / "west"]
     if is_new := not primary.exists():
-        (work / "key").touch(0o600)
-        (work / "key").write_bytes(os.urandom(32))
+        key = systems.new_key_options(work)
         for node in nodes:
-            options = ("--name", node.name, "--listen", f"127.0.0.1:{free_port()}", "--key-file", work / "key")
+            options = ("--name", node.name, "--listen", f"127.0.0.1:{free_port()}", *key)
             call("dwd", "init", "--data", node, *options, *(f"--brick={node}-{number}" for number in range(6)))
     with systems.serving(*nodes):
         if is_new:

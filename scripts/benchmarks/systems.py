@@ -7,12 +7,13 @@ and reopens it afterwards. Leaving it stops every process and removes the disk c
 import ctypes
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from http import HTTPStatus
@@ -233,15 +234,21 @@ def moosefs(work: Path, paths: Sequence[Path]) -> Iterator[None]:
         yield
 
 
+def _with_private_directories(replacements: Mapping[str, Path]) -> tuple[str, ...]:
+    """Return a command prefix under which the given directories take the place of the machine's."""
+    mounts = (shlex.join(("mount", "--bind", str(private), path)) for path, private in replacements.items())
+    return "unshare", "--mount", "sh", "-ec", "; ".join((*mounts, 'exec "$@"')), "sh"
+
+
 @contextmanager
 def glusterfs(work: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """Mount a dispersed (erasure-coded) GlusterFS volume, 4+2 on six bricks."""
+    """Mount a dispersed (erasure-coded) GlusterFS volume, 4+2 on six bricks. Call `isolate_network` first."""
     is_new = not (work / "state").exists()
-    state, *bricks = directories(work, "state", *(f"brick{i}" for i in range(6)))
-    volume, name = ("gluster", "--mode=script", "volume"), "bench"
-    daemon = ["glusterd", "-N", "--log-file", work / "glusterd.log"]
-    daemon += ["--xlator-option", f"management.working-directory={state}"]
-    with process(work / "glusterd.out", *daemon), ExitStack() as stack:
+    state, logs, sockets, *bricks = directories(work, "state", "logs", "run", *(f"brick{i}" for i in range(6)))
+    # Some of these paths are compiled in, and a command must not reach a glusterd that the machine itself runs.
+    private = _with_private_directories({"/var/lib/glusterd": state, "/var/log/glusterfs": logs, "/run": sockets})
+    volume, name = (*private, "gluster", "--mode=script", "volume"), "bench"
+    with process(work / "glusterd.out", *private, "glusterd", "-N"), ExitStack() as stack:
         wait_for(lambda: succeeds(*volume, "list"), "glusterd")
         if is_new:
             run(*volume, "create", name, "disperse", 6, "redundancy", 2, *(f"{ADDRESS}:{b}" for b in bricks), "force")
@@ -249,7 +256,7 @@ def glusterfs(work: Path, paths: Sequence[Path]) -> Iterator[None]:
         run(*volume, "start", name, "force")
         wait_for(lambda: run(*volume, "status", name, "detail").stdout.count(": Y") == len(bricks), "the bricks")
         for path in paths:
-            run("mount", "-t", "glusterfs", f"{ADDRESS}:/{name}", path)
+            run("mount", "-t", "glusterfs", "-o", f"log-file={path}.log", f"{ADDRESS}:/{name}", path)
             stack.enter_context(mounted(path))
         yield
 
@@ -315,18 +322,28 @@ def followers(nodes: Sequence[Path]) -> list[Path]:
     return [node for node in nodes if roles[node.name] == "voter"]
 
 
+def new_key_options(work: Path) -> tuple[str, str]:
+    """Create a root key, and return the options that give it to `dwd init` or `dwd join`."""
+    (key := work / "key").touch(0o600)
+    key.write_bytes(os.urandom(32))
+    return "--key-file", str(key)
+
+
 @contextmanager
-def dwfs_cluster(work: Path, paths: Sequence[Path], *, is_client_only: bool = False) -> Iterator[None]:
+def dwfs_cluster(
+    work: Path, paths: Sequence[Path], *, is_client_only: bool = False, is_encrypted: bool = False
+) -> Iterator[None]:
     """Mount a three-node dwfs volume, with two bricks per node, through the followers."""
     seed, *others = nodes = [work / name for name in ("n1", "n2", "n3")]
     with ExitStack() as stack:
         if seed.exists():
             stack.enter_context(serving(*nodes))
         else:
-            stack.enter_context(serving(create_node(seed, 2, "init")))
+            key = new_key_options(work) if is_encrypted else ()
+            stack.enter_context(serving(create_node(seed, 2, "init", *key)))
             for node in others:
                 token = call("dwd", "token", "create", "--data", seed)
-                stack.enter_context(serving(create_node(node, 2, "join", "--token", token)))
+                stack.enter_context(serving(create_node(node, 2, "join", "--token", token, *key)))
         with dwfs_mounts(
             wait_for(lambda: followers(nodes), "three voting nodes"), paths, is_client_only=is_client_only
         ):
