@@ -12,6 +12,7 @@ import platform
 import re
 import sys
 import sysconfig
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -44,14 +45,23 @@ def build_packages(environment: Path, version: str, work: Path, output: Path) ->
     (release / "opt/dwfs").mkdir(parents=True)
     environment.rename(release / prefix.lstrip("/"))
     write(release / f"usr/share/doc/{release.name}/sbom.json", (output / "sbom.json").read_bytes())
-    libfuse = re.findall(r"libfuse3-\d+", run("dpkg-query", "-Wf", "${Depends}", "libfuse3-dev"))[0]
-    libfuse += f" (>= {run('pkg-config', '--modversion', 'fuse3').strip()})"
+    libraries = ", ".join(_linked_libraries())
     _archive(release, "release", version, output, {
         "Architecture": run("dpkg", "--print-architecture").strip(),
-        "Depends": f"{_PYTHON}, fuse3, {libfuse}, libc6 (>= {platform.libc_ver()[1]}), libstdc++6, zlib1g",
+        "Depends": f"{_PYTHON}, fuse3, {libraries}, libc6 (>= {platform.libc_ver()[1]}), libstdc++6, zlib1g",
         "Recommends": "ca-certificates",
         "Description": f"erasure-coded POSIX file system, release {version}\n The Python environment in {prefix}.",
     })  # fmt: skip
+
+
+def _linked_libraries() -> Iterator[str]:
+    """Yield a dependency on each library that the C extensions are linked to. Its name varies between releases."""
+    for stem, module in (("libfuse3", "fuse3"), ("libssl", "libssl"), ("libzstd", "libzstd")):
+        package = re.findall(rf"{stem}-?\d\w*", run("dpkg-query", "-Wf", "${Depends}", f"{stem}-dev"))[0]
+        version = run("pkg-config", "--modversion", module).strip()
+        if stem == "libssl":  # its frequent patch releases add no symbols
+            version = version.rpartition(".")[0]
+        yield f"{package} (>= {version})"
 
 
 def _lay_out_main(tree: Path, environment: Path, version: str) -> None:

@@ -76,11 +76,12 @@ class Builder:
 
 
 def require_compiler() -> None:
-    """Raise BuildFailed unless pyfuse3 and the shim can be compiled."""
+    """Raise BuildFailed unless pyfuse3 and the C extensions can be compiled."""
     try:
         run("cc", "--version")
-        run("pkg-config", "--print-errors", "--exists", "fuse3")
+        run("pkg-config", "--print-errors", "--exists", "fuse3", "openssl >= 3", "libxxhash >= 0.8", "libzstd")
     except BuildFailed as error:
-        raise BuildFailed(f"{error}\ninstall gcc, pkg-config and libfuse3-dev, or run scripts/setup") from error
+        packages = "gcc, pkg-config, libfuse3-dev, libssl-dev, libxxhash-dev and libzstd-dev"
+        raise BuildFailed(f"{error}\ninstall {packages}, or run scripts/setup") from error
     if not Path(sysconfig.get_path("include"), "Python.h").exists():
         raise BuildFailed(f"{sys.executable} has no C headers; install python3-dev and python3-venv")

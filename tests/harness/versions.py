@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from dwd.daemon.create_volume import plan_volume
 from dwd.model.cluster_version import BASELINE
 from dwd.system.host.data_dir import DataDirectory, read_identity
+from scripts import extensions
 
 RELEASES: Final = {"0.1.0": "5e3475f", "0.2.0": "36d7a8d1", "0.3.0": "e62ede0c"}
 _ROOT: Final = Path(__file__).resolve().parents[2]
@@ -93,15 +94,11 @@ class Installation:
 
     @classmethod
     def of_release(cls, prefix: Path, version: str = "0.1.0") -> "Installation":
-        """Install a release, and compile its FUSE shim if it has one."""
+        """Install a release, and compile its C extensions."""
         source = prefix.with_name(prefix.name + "-source")
         source.mkdir()
         Release.extract(source, "dwfs", "pyproject.toml", version=version)
-        if (shim := source / "dwfs/fuse/_shim.c").exists():
-            library = shim.with_suffix(sysconfig.get_config_var("EXT_SUFFIX"))
-            include = f"-I{sysconfig.get_path('include')}"
-            sources = shim.parent.glob("*.c")
-            subprocess.run(["cc", "-shared", "-fPIC", include, "-o", library, *sources, "-lfuse3", "-ldl"], check=True)
+        extensions.build(source)
         return cls.of_source(prefix, source)
 
     @classmethod

@@ -29,7 +29,7 @@ def root(volumes):
     for name in ("dwd", "dwfs", "scripts"):
         shutil.copytree(ROOT / name, root / "clone" / name, ignore=shutil.ignore_patterns("__pycache__"))
     for path in (ROOT / "pyproject.toml", ROOT / "README.md", ROOT / "LICENSE", *ROOT.glob("*.lock")):
-        shutil.copy(path, root / "clone")
+        shutil.copy2(path, root / "clone")  # with its time, so that the extensions stay current
     (root / "clone/.venv").symlink_to(sys.prefix)
     yield root
     for path in mounts_below(root):

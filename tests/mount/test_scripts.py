@@ -71,7 +71,7 @@ def test_run_in_a_fresh_clone(volumes: Callable[[], Volume], tmp_path: Path) -> 
     """scripts/run creates .venv and mounts a working volume without any development dependency."""
     clone = tmp_path / "clone"
     for name in ("dwd", "dwfs", "scripts"):
-        shutil.copytree(ROOT / name, clone / name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(ROOT / name, clone / name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
     for path in (ROOT / "pyproject.toml", ROOT / "README.md", ROOT / "LICENSE", *ROOT.glob("*.lock")):
         shutil.copy(path, clone)
     (tmp_path / "id").write_text("#!/bin/sh\necho 1000\n")  # not root, so setup does not link /sbin to the clone

@@ -30,6 +30,13 @@ def test_checksums_and_bill_of_materials(artifacts):
     listed = {(name_of(component["name"]), component.get("version")) for component in components}
     assert wheels - listed == {(f"{NAME}-client", VERSION)}
     assert {"libfuse", "isa-l"} <= dict(listed).keys()
+    assert any(re.match(rf"native:{NAME}:xxHash:\d", component["bom-ref"]) for component in components)
+
+
+def test_the_package_depends_on_the_libraries_of_the_extensions(artifacts):
+    (package,) = artifacts.glob(f"{NAME}-{VERSION}_*.deb")
+    depends = on_host("dpkg-deb", "--field", package, "Depends").stdout
+    assert {"libfuse", "libssl", "libzstd"} <= set(re.findall(r"([a-z]+)\S* \(>= ", depends))
 
 
 def test_package(system):

@@ -54,7 +54,8 @@ def test_short_suite(workspace):
         system.sh(f"""
             apt-get update
             apt-get install -y --no-install-recommends -o DPkg::Options::=--force-unsafe-io \
-                python{NEWEST}-venv python{NEWEST}-dev gcc libc6-dev pkgconf libfuse3-dev fuse3 iproute2 openssl procps
+                python{NEWEST}-venv python{NEWEST}-dev gcc libc6-dev pkgconf fuse3 iproute2 openssl procps \
+                libfuse3-dev libssl-dev libxxhash-dev libzstd-dev
             export PIP_NO_INDEX=1 PIP_FIND_LINKS=/downloads
             PYTHON=python{NEWEST} /source/scripts/build --only wheels --output /dist
             python{NEWEST} -m venv /source/.venv

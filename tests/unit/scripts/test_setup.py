@@ -12,18 +12,20 @@ import pytest
 from tests.unit.scripts.lock_files import BUILD, DEVELOPMENT, LOCKS, ROOT, RUNTIME, pins
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+C_FILES = ("dwfs/fuse/_shim.c", "dwd/system/native/checksum.h")
 
 # Logs each pip command with the contents of its requirements file, and reports that pyfuse3 is not installed.
 PYTHON = """#!/bin/sh
 case "$*" in
     *"import pyfuse3"*) exit 1 ;;
     "-m venv --without-pip "*) mkdir -p "$4/bin" && cp "$0" "$4/bin/python" ;;
+    "scripts/extensions.py build") touch extensions-built ;;
     "-m pip "*)
         echo "pip $*" >>pip.log
         for argument; do
             case "$argument" in *.lock) grep == "$argument" >>pip.log ;; esac
         done
-        case "$*" in *" -e .") touch dwfs/fuse/_shim.stub.so ;; esac
+        case "$*" in *" -e .") touch dwfs/fuse/_shim.stub.so dwd/system/native/_native.stub.so ;; esac
         [ ! -e pip-fails ]
         ;;
 esac
@@ -39,9 +41,9 @@ def names(requirements: list[str]) -> set[str]:
 def checkout(tmp_path: Path) -> Path:
     """Return a copy of the scripts and locks with an empty stub environment."""
     root = tmp_path.resolve() / "checkout"
-    for directory in ("scripts", "stubs", ".venv/bin", "dwfs/fuse"):
+    for directory in ("scripts", "stubs", ".venv/bin", "dwfs/fuse", "dwd/system/native"):
         (root / directory).mkdir(parents=True)
-    for name in ("scripts/setup", "scripts/run", "scripts/test", "pyproject.toml", "dwfs/fuse/_shim.c", *LOCKS):
+    for name in ("scripts/setup", "scripts/run", "scripts/test", "pyproject.toml", *C_FILES, *LOCKS):
         shutil.copy(ROOT / name, root / name)
     stubs = {
         ".venv/bin/python": PYTHON,
@@ -135,6 +137,22 @@ def test_a_changed_lock_is_installed_again(checkout: Path) -> None:
     assert "added" in installed_by(checkout, "setup", "--dev")
 
 
+def test_a_changed_or_missing_extension_is_compiled_again(checkout: Path) -> None:
+    installed_by(checkout, "setup")
+    for name in C_FILES:
+        (checkout / name).write_text("changed")
+        assert installed_by(checkout, "setup")
+    (checkout / "dwd/system/native/_native.stub.so").unlink()
+    assert installed_by(checkout, "setup")
+
+
+def test_the_headers_that_the_extensions_need_are_installed(checkout: Path) -> None:
+    (checkout / "stubs/sudo").write_text('#!/bin/sh\necho "$*" >>installers.log\n')
+    (checkout / "stubs/pkg-config").symlink_to("/bin/false")
+    installed_by(checkout, "run")
+    assert "libfuse3-dev libssl-dev libxxhash-dev libzstd-dev" in (checkout / "installers.log").read_text()
+
+
 def test_a_failed_installation_is_retried(checkout: Path) -> None:
     """A pip failure fails the script and is not recorded as an installation."""
     (checkout / "pip-fails").touch()
@@ -148,8 +166,6 @@ def test_a_linked_environment_is_not_modified(checkout: Path) -> None:
     shared = (checkout / ".venv").rename(checkout.parent / ".venv")
     (shared / "made-at").write_text(f"{checkout.parent}\n")
     (checkout / ".venv").symlink_to(shared)
-    (checkout / "stubs/cc").write_text('#!/bin/sh\necho "$*" >>cc.log\n')
-    (checkout / "stubs/cc").chmod(0o755)
     assert installed_by(checkout, "setup", "--dev") == {}
-    assert "dwfs/fuse/_shim.c" in (checkout / "cc.log").read_text()
+    assert (checkout / "extensions-built").exists()
     assert sorted(path.name for path in shared.iterdir()) == ["bin", "made-at"]
