@@ -80,6 +80,7 @@ jobs:
           - lease_simulation
           - monitoring
           - mount
+          - native
           - packaging
           - partitions
           - peers

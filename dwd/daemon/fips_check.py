@@ -11,7 +11,7 @@ def check_fips(options: ServeOptions) -> None:
     """Enforce `require_fips` before a key is read or a server is contacted. Blocks. Raises Refusal, Fault."""
     if not options.require_fips:
         return
-    libraries = [fips.PYTHON, fips.CRYPTOGRAPHY, fips.AWS_CRT]  # a running node may be given a bucket at any time
+    libraries = [*fips.CLIENT_LIBRARIES, fips.AWS_CRT]  # a running node may be given a bucket at any time
     if options.key is not None or remembered(options.data):
         libraries.append(fips.SQLCIPHER)
     if options.metadata not in {None, EMBEDDED} or read_link(options.data) is not None:

@@ -258,7 +258,7 @@ def test_the_sbom_is_valid_and_lists_native_libraries(cli, options):
     for name in (
         *("cryptography:OpenSSL", "sqlcipher3:OpenSSL", "psycopg-binary:OpenSSL", "psycopg-binary:libpq"),
         *("sqlcipher3:SQLCipher", "sqlcipher3:SQLite", "pyeclib:ISA-L", "zstandard:zstd", "awscrt:AWS-LC"),
-        *("system:libfuse", "apsw:SQLite"),
+        *("system:libfuse", "system:OpenSSL", "system:zstd", "datawarehouse-fs:xxHash", "apsw:SQLite"),
     ):
         assert versions[f"native:{name}"], name
     names = {component.get("cpe") for component in bom["components"]}

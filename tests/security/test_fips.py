@@ -18,7 +18,7 @@ from dwfs.cli.main import main as dwfs_main
 from dwfs.client.autostart import EmbeddedDaemon
 from dwfs.config import VolumeOptions, parse_options
 
-ALWAYS = {fips.PYTHON, fips.CRYPTOGRAPHY, fips.AWS_CRT}
+ALWAYS = {fips.PYTHON, fips.CRYPTOGRAPHY, fips.DATA_PATH, fips.AWS_CRT}
 ALL = {*ALWAYS, fips.SQLCIPHER, fips.LIBPQ}
 
 
@@ -64,9 +64,16 @@ def test_a_background_daemon_checks_before_it_reads_its_key_or_contacts_its_data
 @pytest.mark.long
 def test_a_mount_checks_itself_and_passes_the_option_to_its_daemon(tmp_path, capsys):
     message = refusal(dwfs_main, capsys, "mount", tmp_path / "mnt", "--data", tmp_path / "data", "-o", "require_fips")
-    assert (named(message), list(tmp_path.iterdir())) == ({fips.PYTHON, fips.CRYPTOGRAPHY}, [])
+    assert (named(message), list(tmp_path.iterdir())) == ({fips.PYTHON, fips.CRYPTOGRAPHY, fips.DATA_PATH}, [])
     daemon = EmbeddedDaemon(VolumeOptions(tmp_path), parse_options(["require_fips"], is_root=False))
     assert "--require-fips" in daemon._arguments()
+
+
+def test_a_mount_or_gateway_refuses_if_only_the_data_path_is_not_in_fips_mode(monkeypatch):
+    for library in ALL - {fips.DATA_PATH}:
+        monkeypatch.setitem(fips._PROBES, library, lambda: True)
+    with pytest.raises(BadConfig, match=f"{fips.DATA_PATH} is not in FIPS mode"):
+        fips.require_fips()
 
 
 def test_only_the_libraries_that_a_node_uses_must_be_in_fips_mode(tmp_path, monkeypatch):

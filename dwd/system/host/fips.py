@@ -16,10 +16,11 @@ from dwd.model.errors import BadConfig
 
 PYTHON: Final = "Python's OpenSSL"
 CRYPTOGRAPHY: Final = "cryptography's OpenSSL"
+DATA_PATH: Final = "the data path's OpenSSL"
 SQLCIPHER: Final = "SQLCipher"
 LIBPQ: Final = "libpq's OpenSSL"
 AWS_CRT: Final = "the AWS CRT"
-CLIENT_LIBRARIES: Final = (PYTHON, CRYPTOGRAPHY)  # of a mount or a gateway, which uses the AWS CRT only for CRCs
+CLIENT_LIBRARIES: Final = (PYTHON, CRYPTOGRAPHY, DATA_PATH)  # mounts and gateways use the AWS CRT only for CRCs
 
 
 def require_fips(libraries: Iterable[str] = CLIENT_LIBRARIES) -> None:
@@ -68,6 +69,10 @@ def _cryptography() -> bool:
     return bool(openssl.is_fips_enabled() and hashes.Hash(hashes.SHA256()).finalize())
 
 
+def _data_path() -> bool:
+    return _is_linked_to_fips(str(import_module("dwd.system.native._native").__file__))
+
+
 def _sqlcipher() -> bool:
     return sqlcipher_pragma("cipher_fips_status") == "1"
 
@@ -101,6 +106,7 @@ def _is_linked_to_fips(path: str) -> bool:
 _PROBES: Final[Mapping[str, Callable[[], bool]]] = {
     PYTHON: _python,
     CRYPTOGRAPHY: _cryptography,
+    DATA_PATH: _data_path,
     SQLCIPHER: _sqlcipher,
     LIBPQ: _libpq,
     AWS_CRT: _aws_crt,

@@ -3,6 +3,10 @@ from typing import final
 
 from _typeshed import ReadableBuffer, WriteableBuffer
 
+OPENSSL_VERSION: str
+XXHASH_VERSION: str
+ZSTD_VERSION: str
+
 @final
 class TlsContext:
     # The arguments are PEM. Raises ValueError if one cannot be used.

@@ -22,3 +22,4 @@ PyObject *raise_connection_error(int error);
 /* Each adds the names of one file to the module, and returns 0, or -1 with an exception set. */
 int add_connection(PyObject *module);
 int add_tls_context(PyObject *module);
+int add_versions(PyObject *module);

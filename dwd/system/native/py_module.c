@@ -6,6 +6,7 @@ static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_nativ
 static int (*const parts[])(PyObject *) = {
     add_connection,
     add_tls_context,
+    add_versions,
 };
 
 PyMODINIT_FUNC PyInit__native(void)

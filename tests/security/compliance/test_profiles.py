@@ -215,7 +215,8 @@ def test_reports_assess_controls_in_json_html_and_oscal(clinic, tmp_path):
         for control in volume.request("compliance report", "hipaa", check=False)["controls"]
     }
     assert (after["164.308(a)(1)(ii)(B)"], after["164.308(a)(8)"]) == ("fail", "fail")
-    assert len([library for library in report["libraries"] if library["fips_provider"] != "unknown"]) == 3
+    assert len([library for library in report["libraries"] if library["fips_provider"] != "unknown"]) == 4
+    assert {"Data connections", "Read tickets"} <= {algorithm["use"] for algorithm in report["algorithms"]}
     page = dwd("compliance", "report", "hipaa", "--format", "html", "--data", volume.data, check=False).stdout
     assert page.startswith("<!doctype html>")
     assert "&lt;script&gt;" in page

@@ -13,6 +13,8 @@ _ALWAYS: Final = (
     ("Local journal of a mount", "AES-256-GCM with keys from HKDF-SHA-256", True),
     ("Disk cache of a mount", "AES-256-GCM with keys from HMAC-SHA-256", True),
     ("Nodes, client-only mounts and metrics_tls", "TLS 1.3 with ECDSA P-256 certificates", True),
+    ("Data connections", "TLS 1.3 with ECDSA P-256 certificates", True),
+    ("Read tickets", "AES-256-GCM", True),
     ("Gateways and SIEM sinks with TLS", "TLS 1.2 or 1.3", True),
     ("TLS options that a peer may negotiate outside FIPS mode", "X25519, ChaCha20-Poly1305", False),
     ("Signatures of audit checkpoints and backups", "Ed25519", True),

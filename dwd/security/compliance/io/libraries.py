@@ -5,6 +5,7 @@ from collections.abc import Callable
 from importlib import import_module
 
 from dwd.system.host import fips
+from dwd.system.native import _native
 from dwd.wire.admin.compliance import LibraryRow
 
 
@@ -14,6 +15,7 @@ def libraries() -> tuple[LibraryRow, ...]:
         _row("Python ssl", fips.PYTHON, lambda: ssl.OPENSSL_VERSION),
         _row("cryptography", fips.CRYPTOGRAPHY, _cryptography_version),
         _row("SQLCipher", fips.SQLCIPHER, _sqlcipher_version),
+        _row("Native data path", fips.DATA_PATH, lambda: _native.OPENSSL_VERSION),
     )
 
 

@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from dwd.security.cve.core.pins import Pin
+from dwd.system.native import _native
 from dwd.wire.admin.cve import NativeLibrary
 
+PRODUCT: Final = "datawarehouse-fs"
 _log: Final = logging.getLogger("dwd.cve")
 _BUNDLED: Final = re.compile(r"[^/]+\.libs/(lib[^/]+?)(?:-[0-9a-f]{8}|-pyeclib)*\.so[.\d]*")
 
@@ -114,7 +116,15 @@ _FILES_OF: Final = {"OpenSSL": ("libcrypto", "libssl"), "ISA-L": ("libisal",)}
 
 def native_libraries(pins: Sequence[Pin]) -> tuple[NativeLibrary, ...]:
     """List the libraries of the packages and of the system. Only an installed version can be inspected."""
-    return tuple(library for pin in (*pins, Pin("", "")) for library in _libraries(pin))
+    listed = [library for pin in (*pins, Pin("", "")) for library in _libraries(pin)]
+    return (*listed, *(library for library in _data_path_libraries() if library not in listed))
+
+
+def _data_path_libraries() -> Iterator[NativeLibrary]:
+    """Yield the libraries of the product's own extension. Python may have been built with another OpenSSL."""
+    yield NativeLibrary(library="OpenSSL", version=_probed("OpenSSL", lambda: _native.OPENSSL_VERSION), package="")
+    yield NativeLibrary(library="zstd", version=_native.ZSTD_VERSION, package="")
+    yield NativeLibrary(library="xxHash", version=_native.XXHASH_VERSION, package=PRODUCT)
 
 
 def _libraries(pin: Pin) -> Iterator[NativeLibrary]:

@@ -4,19 +4,16 @@ import json
 import sys
 import tempfile
 from pathlib import Path
-from typing import Final
 from urllib.parse import quote
 
 from dwd.security.cve.core.advisory import normalized
 from dwd.security.cve.core.cpe import cpe_name
 from dwd.security.cve.io.inventory import read_inventory
-from dwd.security.cve.io.native import native_libraries
+from dwd.security.cve.io.native import PRODUCT, native_libraries
 from dwd.security.cve.io.tools import failure_of, run_tool
 from dwd.system.host.durable_files import file_errors
 from dwd.system.host.version import program_version
 from dwd.wire.admin.cve import NativeLibrary
-
-_PRODUCT: Final = "datawarehouse-fs"
 
 
 def build_sbom(lock: Path | None) -> tuple[str, int]:
@@ -31,12 +28,12 @@ def build_sbom(lock: Path | None) -> tuple[str, int]:
         bom = json.loads(done.stdout)
     except ValueError as error:
         raise failure_of("cyclonedx_py", done) from error
-    root = {"type": "application", "bom-ref": "product", "name": _PRODUCT, "version": program_version()}
+    root = {"type": "application", "bom-ref": "product", "name": PRODUCT, "version": program_version()}
     bom.setdefault("metadata", {})["component"] = root
     components = bom.setdefault("components", [])
     owners = {normalized(component["name"]): component["bom-ref"] for component in components}
     graph = {dependency["ref"]: dependency.get("dependsOn", []) for dependency in bom.get("dependencies", ())}
-    graph["product"] = [owners[_PRODUCT]] if _PRODUCT in owners else list(owners.values())
+    graph["product"] = [owners[PRODUCT]] if PRODUCT in owners else list(owners.values())
     for library in dict.fromkeys(libraries):
         reference = f"native:{library.package or 'system'}:{library.library}:{library.version}"
         components.append(_component(library, reference))

@@ -137,3 +137,11 @@ def test_libfuse_is_found_under_soname_4(tmp_path, monkeypatch):
 def test_both_letters_of_an_openssl_version_are_read(monkeypatch):
     monkeypatch.setattr("ssl.OPENSSL_VERSION", "OpenSSL 1.0.2zd-fips  15 Mar 2022")
     assert NativeLibrary(library="OpenSSL", version="1.0.2zd", package="") in native.native_libraries(())
+
+
+@pytest.mark.parametrize("of_python", ["3.0.1", "3.5.0"])
+def test_the_data_paths_openssl_is_listed_separately_only_if_it_differs(of_python, monkeypatch):
+    monkeypatch.setattr("ssl.OPENSSL_VERSION", f"OpenSSL {of_python}")
+    monkeypatch.setattr(native._native, "OPENSSL_VERSION", "OpenSSL 3.5.0 8 Apr 2025")
+    versions = [library.version for library in native.native_libraries(()) if library.library == "OpenSSL"]
+    assert versions == sorted({of_python, "3.5.0"})
