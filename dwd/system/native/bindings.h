@@ -19,7 +19,26 @@ void return_connection(PyObject *object);
 /* Sets the OSError for a result of connection.h, and returns NULL. */
 PyObject *raise_connection_error(int error);
 
+extern PyTypeObject extent_map_type, place_reader_type;
+
+/* The object must be of the right type. The result is valid while it lives. */
+struct extent_map *extent_map_of(PyObject *object);
+struct place_reader *place_reader_of(PyObject *object);
+
+/* Consumes both references, and returns the list with the item, or NULL if the item is NULL or memory is short. */
+static inline PyObject *appended(PyObject *list, PyObject *item)
+{
+    if (item == NULL || PyList_Append(list, item) < 0) {
+        Py_CLEAR(list);
+    }
+    Py_XDECREF(item);
+    return list;
+}
+
 /* Each adds the names of one file to the module, and returns 0, or -1 with an exception set. */
 int add_connection(PyObject *module);
+int add_kernel_reads(PyObject *module);
+int add_place_reader(PyObject *module);
+int add_read_server(PyObject *module);
 int add_tls_context(PyObject *module);
 int add_versions(PyObject *module);
