@@ -32,22 +32,8 @@ class BrickSpace:
     inodes: int | None = None  # the files that can be created outside the reserve; None: no limit is known
 
 
-class SentRead(Protocol):
-    """A read whose request has been sent. `finish` must be called exactly once."""
-
-    async def arrival(self) -> None:
-        """Wait until `finish` will not block."""
-
-    def finish(self) -> Buffer:
-        """Return the verified data. Blocks unless `arrival` has returned. Raises as `Brick.read` does."""
-
-
-class RemoteReads(ABC):
-    """A remote brick whose small reads can wait in the event loop, which costs less than a thread handoff."""
-
-    @abstractmethod
-    def send_read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> SentRead | None:
-        """Send a read request without blocking. Return None if the read must be made in a thread."""
+class OnAnotherNode:
+    """A brick whose reads always need a thread, so that polling for them is of no use."""
 
 
 class ShardFiles(ABC):

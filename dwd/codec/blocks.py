@@ -3,7 +3,6 @@
 The block size is BLOCK_BYTES, doubled until the body has at most BLOCKS_MAX blocks.
 """
 
-import functools
 from collections.abc import Sequence
 
 import xxhash
@@ -13,6 +12,7 @@ from dwd.model.errors import CorruptShard
 from dwd.model.invariants import invariant
 from dwd.model.limits import BLOCK_BYTES, BLOCKS_MAX
 from dwd.model.units import div_ceil, round_up
+from dwd.system.native._native import checksums as packed_checksums
 
 
 def block_bytes(body_length: int) -> int:
@@ -56,12 +56,10 @@ def verify_blocks(checksums: Sequence[int], start: int, data: Buffer, body_lengt
             raise CorruptShard(f"block {number} of the body does not match its checksum")
 
 
+def checksum_of(data: Buffer) -> int:
+    """Return the xxh3_64 checksum of file data. Other threads run meanwhile."""
+    return _checksums(data, len(data))[0] if data else xxhash.xxh3_64_intdigest(data)
+
+
 def _checksums(data: Buffer, block: int) -> tuple[int, ...]:
-    view = memoryview(data)
-    return tuple(map(xxhash.xxh3_64_intdigest, map(view.__getitem__, _slices(block)[: div_ceil(len(view), block)])))
-
-
-@functools.cache  # bounded, because block sizes are powers of two
-def _slices(block: int) -> "tuple[slice[int, int, None], ...]":
-    """Return the block slices. They are cached: building them takes a third as long as the checksums."""
-    return tuple(slice(start, start + block) for start in range(0, BLOCKS_MAX * block, block))
+    return tuple(memoryview(packed_checksums(data, block)).cast("Q"))

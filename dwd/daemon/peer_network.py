@@ -4,7 +4,7 @@ import hashlib
 import logging
 import math
 import secrets
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -40,7 +40,7 @@ from dwd.storage.metadata.forwarding import PeerForwarder, log_forwarded
 from dwd.storage.metadata.routing import Router
 from dwd.system.host.data_dir import PEER_SOCKET, group_directory
 from dwd.system.net.free_port import free_address, own_name
-from dwd.system.net.group_sockets import GROUP_SOCKETS, connect_local, send_connection
+from dwd.system.net.group_sockets import DATA_GROUP, GROUP_SOCKETS, connect_local, send_connection
 from dwd.system.net.join_client import request_renewal
 from dwd.system.net.peer_dialer import PeerEndpoint, dial
 from dwd.system.net.peer_links import PeerLinks
@@ -50,6 +50,8 @@ from dwd.system.pki.certificates import split_bundle
 from dwd.system.pki.cluster_dir import ClusterDirectory
 from dwd.system.runtime.background import Attempt, run_loop, run_periodic
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
+from dwd.wire.messages import DataCertificate
+from dwd.wire.metric import Reading
 from dwd.wire.peer_messages import Purpose, Renewed, RenewExpired, RenewRequest
 from dwd.wire.remote_mount import Enrolled
 
@@ -147,6 +149,7 @@ class PeerStack:
         """Serve peers until canceled. Raises DataBusy or BadConfig if the node cannot listen."""
         async with trio.open_nursery() as nursery:
             gateway = PeerGateway(self._services())
+            await nursery.start(gateway.data.run)
             self._listener = await nursery.start(self._listen, gateway, self.settings.listen)
             self.own_authority.gateway = self._gateway = gateway
             self._nursery = nursery
@@ -163,14 +166,17 @@ class PeerStack:
             self.listening.set()
 
     async def _listen(self, gateway: PeerGateway, listen: str, task_status: trio.TaskStatus[trio.CancelScope]) -> None:
-        address = parse_address(listen)
+        address, divert = parse_address(listen), partial(self._divert, gateway)
         with trio.CancelScope() as scope:
-            async with open_peer_listener(address.host, address.port, self._credentials, self._divert) as listener:
+            async with open_peer_listener(address.host, address.port, self._credentials, divert) as listener:
                 task_status.started(scope)
                 await gateway.serve(listener)
 
-    def _divert(self, group: int, descriptor: int) -> None:
-        send_connection(group_directory(self._cluster_dir.path.parent, group) / PEER_SOCKET, descriptor)
+    def _divert(self, gateway: PeerGateway, group: int, descriptor: int) -> None:
+        if group == DATA_GROUP:
+            gateway.data.accept(descriptor)
+        else:
+            send_connection(group_directory(self._cluster_dir.path.parent, group) / PEER_SOCKET, descriptor)
 
     def shared_with_groups(self) -> tuple[tuple[tuple[NodeId, str], ...], bytes]:
         """Return the addresses of the nodes, and a value that changes with this node's certificates."""
@@ -285,6 +291,7 @@ class PeerStack:
             logins=local.logins,
             groups=self._serve_for_group,
             histories=local.forks,
+            credentials=self._credentials,
         )
 
     @property
@@ -305,6 +312,16 @@ class PeerStack:
     def enroll_mount(self, access_key: str, csr: bytes) -> Enrolled:
         """Issue a mount certificate. Raises BadRequest."""
         return Enrolled(self._issuer.issue_mount(access_key, csr), self.authorities)
+
+    def data_certificate(self) -> DataCertificate:
+        """Issue a certificate to a mount or gateway on this host, unless this is a witness or a group process."""
+        if self._group != ROOT_GROUP or not self._issuer.ca_key:
+            return DataCertificate()
+        return DataCertificate(self.authorities, *self._issuer.issue_reader(self._node))
+
+    def readings(self) -> Iterable[Reading]:
+        """Return the metrics of data connections."""
+        return () if self._gateway is None else self._gateway.data.readings()
 
     def regions_changed(self) -> None:
         """Update the trusted CAs and the connections of remote regions after the region table changes."""

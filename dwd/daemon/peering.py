@@ -29,6 +29,8 @@ from dwd.wire import health
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
 from dwd.wire.group_messages import GroupSettings
 from dwd.wire.health import HealthCode, Symptom
+from dwd.wire.messages import DataCertificate
+from dwd.wire.metric import Reading
 from dwd.wire.peer_messages import FoundDamaged, Purpose, ReleaseOrphans
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 from dwd.wire.remote_mount import Enrolled
@@ -213,6 +215,16 @@ class Peering:
         if self._stack is None:
             raise BadRequest(f"node {self._node} is not a cluster member")
         return self._stack.enroll_mount(access_key, csr)
+
+    # -- Data connections --
+
+    def data_certificate(self) -> DataCertificate:
+        """Issue a certificate to a mount or gateway on this host. It is empty if this node is standalone."""
+        return DataCertificate() if self._stack is None else self._stack.data_certificate()
+
+    def readings(self) -> Iterable[Reading]:
+        """Return the metrics of data connections."""
+        return () if self._stack is None else self._stack.readings()
 
     # -- Calls to peers --
 

@@ -44,6 +44,7 @@ CLOCK_ERAS: Final = 8  # the hybrid clock of regions begins a new era after it w
 TRASH_RECOUNTS: Final = 8  # RecountTrash
 TERM_MARKS: Final = 8  # each leader logs a random id, by which old copies of a cluster or region are recognized
 LOCAL_JOURNALS: Final = 8  # MarkJournal, MarkedBatch, ClaimJournal and GetJournalKey
+DATA_CERTIFICATES: Final = 8  # GetDataCertificate
 NEWEST: Final = 8
 
 # What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.

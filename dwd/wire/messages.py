@@ -334,6 +334,10 @@ class GetJournalKey(msgspec.Struct, frozen=True, array_like=True, tag=132):
     owner: SessionId
 
 
+class GetDataCertificate(msgspec.Struct, frozen=True, array_like=True, tag=134):
+    """Get a certificate that is good only for data connections. Reply: DataCertificate. Requires version 8."""
+
+
 ALL_INODES = (1 << 64) - 1  # as the `number` of a Barrier
 
 
@@ -518,6 +522,7 @@ Request: TypeAlias = (
     | MarkedBatch
     | ClaimJournal
     | GetJournalKey
+    | GetDataCertificate
     | ReadTree
     | ReadNeighbors
     | GetAccess
@@ -738,6 +743,14 @@ class JournalClaimed(msgspec.Struct, frozen=True, array_like=True, tag=133):
     mark: JournalMark | None
 
 
+class DataCertificate(msgspec.Struct, frozen=True, array_like=True, tag=135):
+    """The trusted CAs, a new certificate and its key (PEM). All are empty unless the mount is on a cluster's node."""
+
+    authorities: bytes = b""
+    certificate: bytes = b""
+    key: bytes = b""
+
+
 class Acknowledged(msgspec.Struct, frozen=True, array_like=True, tag=41):
     """An empty success reply."""
 
@@ -831,6 +844,7 @@ Reply: TypeAlias = (
     | Stored
     | BatchApplied
     | JournalClaimed
+    | DataCertificate
     | Leased
     | LeasedInRegion
     | Acknowledged

@@ -411,6 +411,21 @@ PROFILE_MISMATCHES: Final = gauge(
 )
 REMOTE_MOUNTS: Final = gauge("dwfs_remote_mounts", "Client-only mounts connected to this node.")
 GATEWAYS: Final = gauge("dwfs_gateways", "REST and S3 gateways connected to this node; `dwfs_mounts` includes them.")
+_DATA_PEER: Final = Label("peer", ("node", "mount"))
+DATA_CONNECTIONS: Final = gauge(
+    "dwfs_data_connections", "Data connections that this node serves; a gateway counts as a mount.", _DATA_PEER
+)
+DATA_BYTES: Final = counter(
+    "dwfs_data_connection_bytes_total",
+    "Bytes on the data connections that this node serves, before encryption.",
+    _DATA_PEER,
+    Label("direction", ("sent", "received")),
+)
+DATA_REFUSALS: Final = counter(
+    "dwfs_data_connection_refusals_total",
+    "Data connections that this node has refused. At a limit, their clients use a slower path.",
+    Label("reason", ("limit", "credential")),
+)
 
 # ---- bucket ----
 
@@ -462,7 +477,7 @@ NODE_METRICS: Final = (
     *(AUDIT_RECORDS, AUDIT_UNANCHORED, AUDIT_DROPPED, AUTH_FAILURES, AUTH_THROTTLED, SIEM_PENDING, SIEM_LAG),
     MOUNT_ACCESSES,
     *(ALERTS, ALERT_NOTICES, ALERT_FAILING),
-    *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS),
+    *(INPUT_REJECTED, USERS, REMOTE_MOUNTS, GATEWAYS, DATA_CONNECTIONS, DATA_BYTES, DATA_REFUSALS),
     *(REGIONS_WITHOUT_USERS, PROFILE_MISMATCHES),
     *(JOB_OK, JOB_SUCCEEDED, SNAPSHOTS, TRASH_BYTES, TRASH_INODES, BACKUP_CREATED, SUSPENDED, DRILL_RPO, DRILL_RTO),
     *(CVE_VULNERABILITIES, CVE_SCAN_OK, CVE_SCANNED, CVE_DATA_MODIFIED),

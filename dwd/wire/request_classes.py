@@ -50,6 +50,7 @@ _TYPES: Final[dict[RequestClass, tuple[type, ...]]] = {
         wire.GetXattr, wire.ListXattrs, wire.ListSnapshots, wire.FindData, wire.FindOldData, wire.GetFingerprints,
         wire.MapShards, wire.Locate, wire.VolumeSpace, wire.GetQuota, wire.GetPartitionQuota, wire.GetPartitionMap,
         wire.GetLock, wire.CheckFences, wire.Access, wire.Measured, wire.Spans, wire.GetJournalKey,
+        wire.GetDataCertificate,
     ),
     RequestClass.READ: (wire.Read, wire.ReadLocated, wire.ReadNeighbors),
 }  # fmt: skip

@@ -71,6 +71,7 @@ from dwfs.cache.replies import ReplyCache
 from dwfs.cache.spin_policy import SpinPolicy
 from dwfs.client.calls import Call, Calls
 from dwfs.client.credits import Credits
+from dwfs.client.data_identity import DataIdentities, LocalIdentitySource
 from dwfs.client.fd_poller import FdPoller
 from dwfs.client.handshake import ClientOptions, Connection, Connector, HelloState
 from dwfs.client.hard_calls import HardCalls
@@ -183,6 +184,8 @@ class Client:
         self._session = options.session
         self._group = options.group
         self._connection: _ActiveConnection | None = None
+        enrolled = None if options.remote is None else options.remote.identities
+        self.data_identities = DataIdentities(enrolled or LocalIdentitySource(self.call))  # use the root group's
         self.gate: Gate = _NoJournal()
         self.announcer: Announcer | None = None
         self.takes_batches = False  # whether the daemon supports Batch
@@ -564,7 +567,7 @@ class Client:
         self.connections += 1
         self.leaves_whiteouts = connection.welcome.leaves_whiteouts
         self.seed_of_hashes = connection.welcome.seed if connection.welcome.lists_hashes else None
-        self.version = connection.welcome.version
+        self.version = self.data_identities.version = connection.welcome.version
         self.measure_s = connection.welcome.measure_s
         self.takes_batches = connection.welcome.takes_batches
         if not self.takes_batches:  # it has been replaced by an older release, which would disconnect
@@ -675,6 +678,8 @@ class Client:
         elif isinstance(push, AuditChanged):
             self._set_audit_policy(push.policy)
         else:
+            if isinstance(push, VersionRaised):
+                self.data_identities.version = push.version
             self._observer.pushed(push)
 
     async def expire(self) -> None:

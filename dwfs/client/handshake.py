@@ -33,6 +33,7 @@ from dwd.wire.messages import (
     decode_reply,
     encode_message,
 )
+from dwfs.client.data_identity import IdentitySource
 from dwfs.client.numbering import UNRECORDED_NUMBERING, Numbering
 from dwfs.client.outages import may_connect_later
 from dwfs.client.replies import failure_of
@@ -60,6 +61,7 @@ class RemoteVolume:
     name: str  # for messages
     dial: Callable[[], Awaitable[socket.socket]]  # raises DwError
     dial_node: Callable[[Address], Awaitable[socket.socket]] | None = None  # also raises OSError
+    identities: IdentitySource | None = None
 
 
 @attrs.define

@@ -32,6 +32,7 @@ from dwd.wire.remote_mount import (
     Proof,
     server_proof,
 )
+from dwfs.client.data_identity import DataIdentity
 from dwfs.client.node_choice import NodeChoice, Offer
 from dwfs.config import RemoteOptions, read_token
 
@@ -69,6 +70,8 @@ class RemoteDialer:
         self._context: ssl.SSLContext | None = None
         self._has_connected = has_connected  # perhaps in an earlier worker
         self._enrollments = 0  # in progress
+        self._server: Address | None = None  # of the latest connection
+        self.identity: DataIdentity | None = None  # the latest certificate, for data connections
 
     async def dial(self) -> socket.socket:
         """Return a socket that leads to a node that admits the mount, chosen by the balancing policy.
@@ -119,6 +122,18 @@ class RemoteDialer:
         secured, _ = await self._attach(address)
         return start_relay(secured, address.text)
 
+    async def renew(self) -> None:
+        """Obtain a new certificate from the node that serves the mount. Raises DwError."""
+        if (server := self._server) is None:
+            raise Unreachable("the mount has not connected to a node yet")
+        token = self._token
+        try:
+            context = await self._enroll(server)
+        except (OSError, trio.TooSlowError) as error:
+            raise Unreachable(f"{server.text} has not renewed the mount's certificate: {error!r}") from error
+        if token == self._token:
+            self._context = context
+
     def _use(self, server: Address, secured: ssl.SSLSocket) -> socket.socket:
         try:
             local = start_relay(secured, server.text, partial(self._until_any_serves, server))
@@ -126,7 +141,7 @@ class RemoteDialer:
             secured.close()
             raise Unreachable(f"cannot use the connection to {server.text}: {error.strerror}") from error
         log.info("connected to %s", server.text)
-        self._has_connected = True
+        self._has_connected, self._server = True, server
         self._choice.used(server)
         return local
 
@@ -219,7 +234,9 @@ class RemoteDialer:
                 )
             key, request = tls_connection.new_key()
             enrolled = await tls_connection.ask(secured, Enroll(token, request), Enrolled)
-        return tls_connection.mounting_context(key, enrolled)
+        context = tls_connection.mounting_context(key, enrolled)
+        self.identity = DataIdentity.from_pem(enrolled.authorities, enrolled.certificate, key)
+        return context
 
 
 async def _attach_with(server: Address, context: ssl.SSLContext) -> tuple[ssl.SSLSocket, Offer]:

@@ -18,7 +18,15 @@ from dwfs.client.calls import Call
 from dwfs.client.client import Client
 
 _UNORDERED: Final = frozenset(
-    {wire.ReadNeighbors, wire.CheckFences, wire.Renew, wire.Measured, wire.Spans, wire.GetPartitionMap}
+    {
+        wire.ReadNeighbors,
+        wire.CheckFences,
+        wire.Renew,
+        wire.Measured,
+        wire.Spans,
+        wire.GetPartitionMap,
+        wire.GetDataCertificate,
+    }
 )
 _INODE_READS: Final = (
     wire.GetInode,

@@ -65,9 +65,10 @@ def test_no_request_reaches_outside_the_directory(node, connect):
         *("Mutate", "Store", "Batch", "Hello", "OpenSnapshot", "OpenGroup", "OpenReader", "Confine", "GetPartitionMap"),
         # These concern only the session itself.
         *("VolumeSpace", "Barrier", "Release", "Goodbye", "Recalled", "Measured", "Spans", "Renew", "Flushed"),
-        *("TakeNumbers", "ReturnLeases", "RenewLocks", "ReserveSpace", "Identify"),
+        *("TakeNumbers", "ReturnLeases", "RenewLocks", "ReserveSpace", "Identify", "GetDataCertificate"),
         *("MarkedBatch", "ClaimJournal", "GetJournalKey"),  # tests/lease_simulation/test_local_journal.py
     }
+    assert client.call(wire.GetDataCertificate()) == wire.DataCertificate()
     assert isinstance(client.change(commands.PutLocks(1 << 40, (LOCK,))), wire.Failed)  # a future inode
     assert connect(user).call(wire.Confine(Scope(Identity("root", 0, 0)))) is None
     assert connect(user).call(wire.OpenSnapshot(1, "earlier")).code == "not-permitted"

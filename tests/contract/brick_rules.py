@@ -67,9 +67,11 @@ class Subject:
     def __init__(self, kind: str, directory: Path) -> None:
         self.directory = create_brick(directory / "brick", VOLUME, BRICK)
         self.brick: Brick = self.directory
-        if kind == "remote":
+        if kind in {"remote", "older"}:
             self.cluster = Cluster(directory / "cluster", VOLUME)
             self.node = Node(self.cluster, self.directory)
+            assert self.node.served is not None
+            self.node.served.admin.has_data_connections = kind == "remote"
             self.lines = BrickConnectionPool(self.cluster.node(TWO), ONE, lambda: self.node.address)
             self.brick = open_remote_brick(self.lines, BRICK, self.directory.uuid)
 

@@ -3,21 +3,19 @@
 import os
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
-import trio.testing
 
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
-from dwd.ec.layout import ShardRange
 from dwd.model.errors import BrickFault, CorruptShard, ShardMissing, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import BLOCK_BYTES
-from dwd.servers.peer import bricks
-from dwd.storage.bricks.bricks import Bricks
-from dwd.storage.bricks.calls import BrickCalls, ShardRead
-from dwd.storage.bricks.io import quarantine
+from dwd.servers.peer import bricks, data
+from dwd.storage.bricks.io import quarantine, remote_brick
 from dwd.storage.bricks.io.remote_brick import RemoteBrick, open_remote_brick
 from dwd.wire import peer_messages
 from dwd.wire.brick_messages import NAMES_MAX, QUARANTINE_SINCE
@@ -33,7 +31,8 @@ from tests.contract.brick_rules import (
     test_a_whole_body_is_read_into_a_buffer,
     test_concurrent_threads_read_back_their_own_shards,
 )
-from tests.peers.fake_nodes import ONE
+from tests.harness.time_limits import HANG_S
+from tests.peers.fake_nodes import ONE, TWO
 from tests.unit.storage.bricks.io.brick import BRICK, INDEX, OTHER, SEGMENT, file_of, flip, shards
 
 __all__ = [
@@ -47,14 +46,7 @@ __all__ = [
 ]
 
 
-class WrongChecksum:
-    """Stands in for xxhash, and always returns a wrong checksum."""
-
-    def xxh3_64_intdigest(self, data: bytes) -> int:
-        return 7
-
-
-@pytest.fixture(params=["directory", "remote"])
+@pytest.fixture(params=["directory", "remote", "older"])
 def subject(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Subject]:
     """Each kind of brick."""
     subject = Subject(request.param, tmp_path)
@@ -209,7 +201,7 @@ def test_a_corrupt_or_mismatched_shard_is_not_stored(remote: Subject) -> None:
 def test_data_corrupted_in_transit_is_rejected(remote: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
     """Data can change in the remote node's memory after verification. Covers a range and a whole body."""
     remote.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
-    monkeypatch.setattr(bricks, "xxhash", WrongChecksum())
+    monkeypatch.setattr(bricks, "checksum_of", lambda _: 7)
     for read in read_operations(remote.brick, len(shards()[INDEX][1]))[:2]:
         with pytest.raises(CorruptShard, match=r"shard 0000010000000123\.2: corrupted in transit from node 1"):
             read()
@@ -250,32 +242,44 @@ def test_an_unreachable_node_does_not_count_as_a_brick_failure(remote: Subject) 
     assert remote.brick.read(SEGMENT, INDEX, 0, 10, wait=True) == body[:10]
 
 
-@pytest.mark.parametrize("how", ["promptly", "late", "damaged", "disconnected"])
-async def test_a_small_remote_read_waits_without_a_thread(remote: Subject, how: str, monkeypatch) -> None:
+@pytest.mark.parametrize("kind", ["remote", "older"])
+def test_a_hung_disk_is_a_fault_of_only_its_brick(kind: str, tmp_path: Path, monkeypatch) -> None:
+    """The connection stays usable, and the late thread sends nothing on it."""
+    monkeypatch.setattr(data, "_REVIEW_S", 0.02)
+    gate, ended = threading.Event(), threading.Event()
+    with closing(Subject(kind, tmp_path)) as subject:
+        hung = Mock(id=77, uuid=b"hung", verify_shard=lambda *_: (gate.wait(HANG_S), ended.set()))
+        subject.node.served.admin.bricks[hung.id] = hung
+        connections = list(subject.lines._idle)
+        with monkeypatch.context() as patch:
+            patch.setattr(bricks, "_REPLY_TIMEOUT_S", 0.05)
+            patch.setattr(bricks, "scaled", lambda *_: 1)
+            for _ in ("on the disk", "waiting for its turn"):
+                with pytest.raises(BrickFault, match="brick 77 has not responded") as caught:
+                    RemoteBrick(subject.lines, hung.id, hung.uuid).verify_shard(SEGMENT, INDEX)
+                assert caught.value.__cause__ is None, "a network failure would not count against the brick"
+        subject.brick.write_shard(SEGMENT, INDEX, shards()[INDEX])
+        gate.set()
+        assert ended.wait(HANG_S)
+        assert list(subject.brick.list_shards()) == [(SEGMENT, INDEX)]
+        assert subject.lines._idle == connections
+
+
+def test_shards_move_while_the_event_loop_of_the_node_is_blocked(remote: Subject) -> None:
     page, body = shards()[INDEX]
-    remote.directory.write_shard(SEGMENT, INDEX, (page, body))
-    gate, read = threading.Event(), remote.directory.read
 
-    def read_late(*arguments, wait):
-        return read(*arguments, wait=True) if wait and gate.wait(10) else None
+    def write_and_read():
+        remote.brick.write_shard(SEGMENT, INDEX, (page, body))
+        return remote.brick.read(SEGMENT, INDEX, 0, len(body), wait=True)
 
-    if how == "damaged":
-        flip(file_of(remote.directory), HEADER_BYTES)
-    elif how != "promptly":
-        monkeypatch.setattr(remote.directory, "read", read_late)
-    monkeypatch.setattr(ShardRead, "perform", None)
-    shard_read = ShardRead(remote.brick, SEGMENT, ShardRange(INDEX, 1, len(body) - 1))
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(BrickCalls(Bricks(), owns=lambda _: True).request, shard_read, 0.01 if how == "late" else 10)
-        if how == "disconnected":
-            await trio.testing.wait_all_tasks_blocked()
-            await trio.to_thread.run_sync(remote.node.end)
-    assert shard_read.ended == (how != "late")
-    gate.set()
-    if how == "late":
-        await shard_read.answered.wait()
-    if how in {"promptly", "late"}:
-        assert shard_read.found == body[1:]
-    else:
-        assert isinstance(shard_read.failure, CorruptShard if how == "damaged" else BrickFault)
-    assert remote.lines._used == []
+    assert trio.from_thread.run_sync(write_and_read, trio_token=remote.node._token) == body
+
+
+def test_an_upgraded_node_gets_data_connections(tmp_path: Path, monkeypatch) -> None:
+    with closing(Subject("older", tmp_path)) as subject:
+        served = subject.node.served
+        served.admin.has_data_connections = True
+        monkeypatch.setattr(remote_brick, "_ORDINARY_S_MAX", 0)
+        for expected in (set(), {TWO}):
+            subject.brick.probe()
+            assert served.gateway.data.connected == expected

@@ -40,6 +40,7 @@ from dwd.storage.metadata.read_consistency import ReadConsistency
 from dwd.storage.metadata.routing import Router, SessionOperation
 from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.system.runtime.tracing import Tracing
+from dwd.wire.messages import DataCertificate
 from tests.lease_simulation.history import Entry, History, Violation
 from tests.lease_simulation.processes import Mailbox, Process, SocketEnd
 from tests.unit.fixtures.fakes import NoSyncs
@@ -180,6 +181,7 @@ class Daemon(Process):
             *[_NO_REGIONS] * 2,
             no_partitions(),
             no_auditing(),
+            data_certificate=DataCertificate,
         )
 
     async def main(self) -> None:

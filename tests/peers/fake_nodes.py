@@ -25,6 +25,7 @@ from dwd.servers.peer.geo import RegionServices
 from dwd.servers.peer.server import PeerGateway, PeerServices
 from dwd.statemachine.schema.outcomes import Done
 from dwd.system.host.wall_clock import SystemClock
+from dwd.system.net.group_sockets import DATA_GROUP
 from dwd.system.net.peer_links import PeerLinks
 from dwd.system.net.peer_listener import open_peer_listener
 from dwd.system.pki import certificates
@@ -133,6 +134,8 @@ class AdminNode:
     fed: list[AskFeed] = attrs.field(factory=list)
     is_cut_off: bool = False  # from the other nodes of its region
     hangs: bool = False  # never replies to a feed request
+    mounts: Mock = attrs.field(factory=lambda: Mock(side_effect=Unreachable("no mounts")))
+    has_data_connections: bool = True  # False imitates an older release
     news: trio.Event = attrs.field(factory=trio.Event)
     tracing: Tracing = attrs.field(factory=lambda: Tracing(SystemClock(), TracingPolicy(0.0, 1.0), "peer"))
 
@@ -248,7 +251,7 @@ class AdminNode:
         self.appeared.append(node)
         self.notify()
 
-    def services(self, cluster: Cluster) -> PeerServices:
+    def services(self, cluster: Cluster, credentials: Credentials) -> PeerServices:
         """Return the services for the gateway."""
 
         async def join(request: JoinRequest) -> JoinAccepted:
@@ -287,12 +290,13 @@ class AdminNode:
             calls,
             BrickServer(cluster.volume, self.bricks.get, self.tracing),
             lambda: BASELINE,
-            Mock(side_effect=Unreachable("no mounts")),
+            self.mounts,
             Mock(side_effect=Unreachable("no renewals")),
             CloneGuard(b"", AsyncMock(return_value=b"")),
             logins=ANY_LOGIN,
             groups=proceed,
             histories=ANY_HISTORY,
+            credentials=credentials,
         )
 
 
@@ -311,9 +315,16 @@ async def serving(
 ) -> AsyncIterator[Served]:
     """Run a node's gateway on a free port."""
     admin = AdminNode(node)
-    gateway = PeerGateway(admin.services(cluster))
     presented = credentials or cluster.node(node)
-    async with open_peer_listener(host, 0, presented) as listener, trio.open_nursery() as nursery:
+    gateway = PeerGateway(admin.services(cluster, presented))
+
+    def divert(group: int, descriptor: int) -> None:
+        if group != DATA_GROUP or not admin.has_data_connections:
+            raise FileNotFoundError
+        gateway.data.accept(descriptor)
+
+    async with open_peer_listener(host, 0, presented, divert) as listener, trio.open_nursery() as nursery:
+        await nursery.start(gateway.data.run)
         nursery.start_soon(gateway.serve, listener)
         yield Served(admin, gateway, f"{host}:{listener.port}")
         nursery.cancel_scope.cancel()

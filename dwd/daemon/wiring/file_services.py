@@ -7,6 +7,7 @@ import attrs
 
 from dwd.cluster.offline_sessions import OfflineSessions
 from dwd.codec.segment_frames import FrameCodec
+from dwd.daemon.peering import Peering
 from dwd.daemon.wiring.access import Access
 from dwd.daemon.wiring.geo import GeoServices
 from dwd.daemon.wiring.hooks import Hooks
@@ -58,7 +59,9 @@ class FileServices:
     cache: DiskCache
     log_space: LogSpace
 
-    def mount_services(self, hooks: Hooks, consensus: Consensus, geo: GeoServices, access: Access) -> MountServices:
+    def mount_services(
+        self, hooks: Hooks, consensus: Consensus, geo: GeoServices, access: Access, peering: Peering
+    ) -> MountServices:
         """Return the services used by a mount connection."""
         metadata, space = self.metadata, self.space
         reader = FileReader(metadata.state, self.segments, lambda: 0.0 if consensus.alone else _CATCH_UP_S)
@@ -82,6 +85,7 @@ class FileServices:
             recent=geo.recent,
             partitions=PartitionAccess(hooks.partition_map, hooks.connect_mount, access.is_partition_open),
             auditing=access.auditing,
+            data_certificate=peering.data_certificate,
         )
 
 

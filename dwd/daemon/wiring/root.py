@@ -1,6 +1,7 @@
 """Wiring of the root group, which a node's daemon runs."""
 
 from dwd.daemon.database_monitor import DatabaseMonitor
+from dwd.daemon.feature import Feature
 from dwd.daemon.ownership import Ownership
 from dwd.daemon.recovery.bucket_checkpointing import BucketCheckpointer
 from dwd.daemon.wiring import (
@@ -46,6 +47,7 @@ from dwd.daemon.wiring.node import Node
 from dwd.daemon.wiring.resources import NodeResources
 from dwd.daemon.wiring.shared import build_shared
 from dwd.model.scope import Scope
+from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.controller import Controller
 from dwd.partitions.survey import Survey
 from dwd.security.audit.mount_access import AccessRecorder, MountAuditing
@@ -182,6 +184,7 @@ def connect(resources: NodeResources, hooks: Hooks, ownership: Ownership | None)
     features += [
         copies.connect(locations, metadata, garbage, groups, shared.partition_paths, resources.bucket_guard),
         partitioning,
+        Feature(monitoring=MonitoringSource(readings=peering.readings)),
         *users_wiring.connect(peering, files, users, admin.rejections, trail, enroll, routing),
         backup.connect_suspended(locations, metadata, users, trail),
         alerts.connect(data_dir, locations, resources.key, peering, consensus, metadata, segments, mounts, admin),

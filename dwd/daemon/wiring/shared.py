@@ -103,7 +103,7 @@ def build_shared(
     )
     hooks.before_hello.fill(dormancy.wake)
     cluster = build_cluster(resources, hooks, file_services, maintenance, views, membership, geo)
-    files = file_services.mount_services(hooks, consensus, geo, access)
+    files = file_services.mount_services(hooks, consensus, geo, access, peering)
     admin = build_admin(resources, hooks, file_services, maintenance, views, cluster, access.users, dormancy)
     replica = replicas.service(consensus, files, admin, membership)
     dial = partial(dial_replica, path, identity.node, peering)

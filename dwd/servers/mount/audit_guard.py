@@ -40,7 +40,7 @@ _WITHOUT_CONTENTS: Final = frozenset({
     wire.Barrier, wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.GetQuota, wire.GetPartitionQuota, wire.Lookup, wire.GetInode, wire.GetAccess,
     wire.ListXattrs, wire.ListSnapshots, wire.GetLock, wire.SetFence, wire.CheckFences, wire.ReportWriters,
-    wire.ClaimJournal, wire.GetJournalKey,
+    wire.ClaimJournal, wire.GetJournalKey, wire.GetDataCertificate,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _READS - _CHECKED_SEPARATELY - _WITHOUT_CONTENTS:
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")

@@ -147,6 +147,11 @@ class Authorizer:
         """Return whether the mount may receive the contents of an inode that it has not named."""
         return all(guard is None or guard.allows(number) for guard in (self.scope_guard, self.active_audit))
 
+    def data_certificate(self) -> wire.DataCertificate:
+        """Issue a certificate if the client is on this host. A remote one could keep it beyond its credential."""
+        is_local = not self.origin.is_remote and self.relayed_for is None
+        return self._services.data_certificate() if is_local else wire.DataCertificate()
+
     def partition_map(self, start: int) -> wire.PartitionMap:
         """Return a page of the partitions that the mount may know of."""
         access = self._services.partitions

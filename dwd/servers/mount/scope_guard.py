@@ -43,7 +43,7 @@ _CHECKED_SEPARATELY: Final = frozenset({
 _WITHOUT_INODES: Final = frozenset({  # or only with those that the session holds, or for which it only waits
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
     wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
-    wire.GetPartitionMap, wire.Identify, wire.ClaimJournal, wire.GetJournalKey,
+    wire.GetPartitionMap, wire.Identify, wire.ClaimJournal, wire.GetJournalKey, wire.GetDataCertificate,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPARATELY - _WITHOUT_INODES:
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")

@@ -22,6 +22,7 @@ from dwd.storage.files.space import SpaceTracker
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_consistency import ReadConsistency
 from dwd.system.runtime.tracing import Tracing
+from dwd.wire.messages import DataCertificate
 
 
 @attrs.frozen
@@ -41,6 +42,7 @@ class MountServices:
     recent: BoundedStaleness
     partitions: PartitionAccess
     auditing: MountAuditing
+    data_certificate: Callable[[], DataCertificate]  # issues one
     links: LinkFinder = attrs.field(factory=LinkFinder)
 
 

@@ -213,6 +213,8 @@ class SessionHandler(Handler):
             case wire.GetJournalKey(owner=owner):
                 key = services.reader.journal_key(session_in(self._authorizer.origin.scope, owner))
                 self._responder.reply(correlation, wire.Value(key))
+            case wire.GetDataCertificate():
+                self._responder.reply(correlation, self._authorizer.data_certificate())
             case wire.Flushed(number=number):
                 mount.flushed = number
                 self._responder.reply(correlation, wire.Acknowledged())

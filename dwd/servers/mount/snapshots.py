@@ -60,6 +60,8 @@ class SnapshotHandler(Handler):
             self.reads.read(incoming, request, snapshot.reader)
         elif isinstance(request, wire.Access):
             responder.start(incoming, self._authorizer.access(snapshot.state, request))
+        elif isinstance(request, wire.GetDataCertificate):
+            responder.reply(incoming.correlation, self._authorizer.data_certificate())
         elif isinstance(request, wire.GetPartitionMap):
             responder.reply(incoming.correlation, self._authorizer.partition_map(request.start))
         else:

@@ -1,34 +1,41 @@
 """The server that exposes this node's bricks to other nodes.
 
-Each connection carries one request at a time, which runs in a worker thread unless it is a small read that
-the disk completes promptly. A shard is stored only after its header
-and every block have been verified. A hung disk blocks only its own brick's threads, and the caller gets a fault before
-it times out. A request that the caller has abandoned may still complete; the sweep for unreferenced shards finds what
-it leaves behind.
+Each connection carries one request at a time. A data connection serves it in its own thread. An ordinary peer
+connection, which older releases use, is read by the event loop and serves it in a worker thread.
+
+A shard is stored only after its header and every block have been verified. A hung disk blocks only its own brick's
+threads, and the caller gets a fault before it times out. A request that the caller has abandoned may still complete;
+the sweep for unreferenced shards finds what it leaves behind.
 """
 
 import errno
-import mmap
+import math
+import threading
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Final, TypeAlias, TypeVar
+from time import monotonic
+from typing import Final, TypeAlias
 
+import attrs
 import trio
-import xxhash
 
-from dwd.codec.blocks import verify_blocks
-from dwd.codec.buffer_pool import Buffer
-from dwd.codec.frame import Frame
+from dwd.codec.blocks import checksum_of, verify_blocks
+from dwd.codec.buffer_pool import STAGED, Buffer, uncleared
+from dwd.codec.frame import Frame, decode_header
 from dwd.codec.shard_header import HEADER_BYTES, decode_shard_header
-from dwd.ec.layout import ShardRange
 from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, VolumeMismatch
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import STORED_BYTES_MAX
+from dwd.model.units import KIB
 from dwd.ports import Brick
 from dwd.servers.peer.frames import PeerFrames
-from dwd.storage.segments.polling import POLL_BYTES_MAX, DiskPoller
+from dwd.system.native._native import Connection
+from dwd.system.native.frames import send_frame
+from dwd.system.runtime.cores import scaled
 from dwd.system.runtime.tracing import Tracing
 from dwd.wire.brick_messages import (
+    BRICK_BODY_BYTES_MAX,
+    IMAGE_BYTES_MAX,
     NAMES_MAX,
     AskSpace,
     BrickReply,
@@ -53,10 +60,12 @@ from dwd.wire.brick_messages import (
 from dwd.wire.failures import failed
 from dwd.wire.peer_messages import PeerDone
 
-_THREADS_MAX: Final = 16  # per brick; further requests wait
+_THREADS_MAX: Final = 16  # per brick, on up to four cores; further requests wait
+_ALIGNED_BYTES_MIN: Final = 128 * KIB  # a smaller shard does not use direct I/O
+_TRANSFER_S_MAX: Final = 15.0  # for the rest of a frame
 _REPLY_TIMEOUT_S: Final = 12.0  # then return a fault, before the caller itself times out
 
-_T = TypeVar("_T")
+_Answer: TypeAlias = tuple[BrickReply, Buffer]
 _Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | QuarantineShard | ProbeBrick  # answered by PeerDone
 
 
@@ -65,17 +74,16 @@ class BrickServer:
 
     def __init__(self, volume: VolumeId, find_brick: Callable[[BrickId], Brick | None], tracing: Tracing) -> None:
         self._volume = volume
-        self._tracing = tracing
+        self.tracing: Final = tracing
         self._find_brick = find_brick
-        self._threads: dict[BrickId, trio.CapacityLimiter] = {}
-        self._poller = DiskPoller()
+        self._slots: dict[BrickId, threading.Semaphore] = {}
+        self._workers = trio.CapacityLimiter(math.inf)  # a thread that gets no slot ends with its request
 
     async def serve(self, frames: PeerFrames) -> None:
-        """Serve a connection until it closes."""
+        """Serve an ordinary peer connection until it closes."""
         while received := await frames.receive():
             if len(received) > 1 or not await self._handle_frame(frames, received[0]):
                 return
-            await frames.stream.drained()
 
     async def _handle_frame(self, frames: PeerFrames, frame: Frame) -> bool:
         """Handle one request. Return False if the connection should be closed."""
@@ -83,32 +91,32 @@ class BrickServer:
             request, context = decode_traced_brick_request(frame.body)
         except BadRequest:
             return False
-        with self._tracing.serving(type(request).__name__, context):
-            return await self._reply(frames, frame, request)
+        with self.tracing.serving(type(request).__name__, context):
+            answers = self.answers(request, memoryview(frame.payload)[: frame.payload_length])
+            while True:
+                answer: _Answer = failed(_hung(request.brick)), b""
+                with trio.move_on_after(_REPLY_TIMEOUT_S):
+                    answer = await trio.to_thread.run_sync(
+                        answers.__next__, limiter=self._workers, abandon_on_cancel=True
+                    )
+                if not _send(frames, frame.correlation, *answer):
+                    return False
+                await frames.stream.drained()
+                if _is_last(answer[0]):
+                    return True
 
-    async def _reply(self, frames: PeerFrames, frame: Frame, request: BrickRequest) -> bool:
-        reply: BrickReply
-        payload: Buffer = b""
+    def answers(self, request: BrickRequest, image: memoryview) -> Iterator[_Answer]:
+        """Execute a request, and yield its reply or the pages of its listing. Each step blocks."""
         try:
             brick = self._brick(request)
             if isinstance(request, ListShards | ListQuarantined):
                 names = brick.list_shards() if isinstance(request, ListShards) else brick.list_quarantined()
-                return await self._list(frames, frame.correlation, brick, names)
-            if type(request) is ReadShard and (data := self._read_promptly(brick, request)) is not None:
-                return _send(frames, frame.correlation, ShardBytes(xxhash.xxh3_64_intdigest(data)), data)
-            image = memoryview(frame.payload)[: frame.payload_length]
-            reply, payload = await self._in_thread(brick, lambda: self._perform(brick, request, image))
+                while True:
+                    yield self._with_slot(brick, lambda: _next_page(names))
+            else:
+                yield self._with_slot(brick, lambda: self._perform(brick, request, image))
         except DwError as failure:
-            reply = failed(failure)
-        return _send(frames, frame.correlation, reply, payload)
-
-    def _read_promptly(self, brick: Brick, request: ReadShard) -> Buffer | None:
-        if not 0 < request.length <= POLL_BYTES_MAX:
-            return None
-        data = brick.read(request.segment, request.index, request.offset, request.length, wait=False)
-        return data or self._poller.poll(
-            brick, request.segment, ShardRange(request.index, request.offset, request.length)
-        )
+            yield failed(failure), b""
 
     def _brick(self, request: BrickRequest) -> Brick:
         brick = self._find_brick(request.brick)
@@ -119,26 +127,18 @@ class BrickServer:
             raise VolumeMismatch(f"brick {request.brick} on that node has a different uuid: {brick.uuid.hex()}")
         return brick
 
-    async def _in_thread(self, brick: Brick, work: Callable[[], _T]) -> _T:
-        limiter = self._threads.setdefault(brick.id, trio.CapacityLimiter(_THREADS_MAX))
-        with trio.move_on_after(_REPLY_TIMEOUT_S):
-            return await trio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=True)
-        raise BrickFault(f"brick {brick.id} has not responded for {_REPLY_TIMEOUT_S:.0f} s")
-
-    async def _list(
-        self, frames: PeerFrames, correlation: int, brick: Brick, names: Iterator[tuple[SegmentId, ShardIndex]]
-    ) -> bool:
-        while True:
-            page = await self._in_thread(brick, lambda: _next_page(names))
-            complete = len(page) < NAMES_MAX
-            if not _send(frames, correlation, ShardNames(page, complete), b""):
-                return False
-            if complete:
-                return True
-            await frames.stream.drained()
+    def _with_slot(self, brick: Brick, work: Callable[[], _Answer]) -> _Answer:
+        slots = self._slots.get(brick.id) or self._slots.setdefault(
+            brick.id, threading.Semaphore(scaled(_THREADS_MAX, 2))
+        )
+        if not slots.acquire(timeout=_REPLY_TIMEOUT_S):
+            raise _hung(brick.id)
+        try:
+            return work()
+        finally:
+            slots.release()
 
     def _perform(self, brick: Brick, request: BrickRequest, image: memoryview) -> tuple[BrickReply, Buffer]:
-        """Execute a request. Runs in a worker thread."""
         match request:
             case ReadShard():
                 return _read(brick, request)
@@ -182,6 +182,75 @@ class BrickServer:
         verify_blocks(header.checksums, 0, body, header.shard_length)
 
 
+@attrs.frozen(eq=False)
+class _DiskWait:
+    brick: BrickId
+    correlation: int
+    deadline: float
+
+
+class BrickSession:
+    """The brick requests of one data connection. When its thread hangs on a disk, another takes the connection over."""
+
+    def __init__(self, server: BrickServer, connection: Connection) -> None:
+        self._server = server
+        self._connection = connection
+        self._lock = threading.Lock()  # decides which thread replies
+        self._waiting: _DiskWait | None = None
+        self._abandoned: _DiskWait | None = None
+
+    def serve(self, header: bytes) -> bool:
+        """Serve the frame with this header. Return False if this thread has been abandoned.
+
+        Raises:
+            OSError, BadRequest: the caller must close the connection.
+        """
+        deadline = monotonic() + _TRANSFER_S_MAX
+        correlation, body_length, image_length = decode_header(header, BRICK_BODY_BYTES_MAX, IMAGE_BYTES_MAX)
+        request, context = decode_traced_brick_request(self._connection.receive(body_length, deadline))
+        self._connection.receive_into(image := _buffer(image_length), deadline)
+        with self._server.tracing.serving(type(request).__name__, context):
+            answers = self._server.answers(request, image)
+            while True:
+                self._waiting = wait = _DiskWait(request.brick, correlation, monotonic() + _REPLY_TIMEOUT_S)
+                reply, payload = next(answers)
+                with self._lock:
+                    if self._waiting is not wait:
+                        return False
+                    self._waiting = None
+                self._reply(correlation, reply, payload)
+                if _is_last(reply):
+                    return True
+
+    def abandon_if_overdue(self) -> bool:
+        """Return whether the thread has lost the connection. Its successor must begin with report_hung_disk()."""
+        with self._lock:
+            if self._waiting is None or monotonic() < self._waiting.deadline:
+                return False
+            self._abandoned, self._waiting = self._waiting, None
+            return True
+
+    def report_hung_disk(self) -> None:
+        """Reply to the abandoned request. Raises OSError."""
+        assert self._abandoned is not None
+        self._reply(self._abandoned.correlation, failed(_hung(self._abandoned.brick)), b"")
+
+    def _reply(self, correlation: int, reply: BrickReply, payload: Buffer) -> None:
+        send_frame(self._connection, correlation, encode_brick(reply), (payload,), monotonic() + _TRANSFER_S_MAX)
+
+
+def _hung(brick: BrickId) -> BrickFault:
+    return BrickFault(f"brick {brick} has not responded for {_REPLY_TIMEOUT_S:.0f} s")
+
+
+def _is_last(reply: BrickReply) -> bool:
+    return not isinstance(reply, ShardNames) or reply.complete
+
+
+def _buffer(length: int) -> memoryview:
+    return STAGED.lend(length) if length >= _ALIGNED_BYTES_MIN else memoryview(uncleared(length))
+
+
 def _send(frames: PeerFrames, correlation: int, reply: BrickReply, payload: Buffer) -> bool:
     broken: list[bool] = []
     frames.put(correlation, encode_brick(reply), payload)
@@ -189,8 +258,9 @@ def _send(frames: PeerFrames, correlation: int, reply: BrickReply, payload: Buff
     return not broken
 
 
-def _next_page(names: Iterator[tuple[SegmentId, ShardIndex]]) -> tuple[tuple[SegmentId, ShardIndex], ...]:
-    return tuple(islice(names, NAMES_MAX))
+def _next_page(names: Iterator[tuple[SegmentId, ShardIndex]]) -> _Answer:
+    page = tuple(islice(names, NAMES_MAX))
+    return ShardNames(page, len(page) < NAMES_MAX), b""
 
 
 def _check_length(length: int) -> None:
@@ -203,13 +273,13 @@ def _read(brick: Brick, request: ReadShard) -> tuple[BrickReply, Buffer]:
     data = brick.read(request.segment, request.index, request.offset, request.length, wait=True)
     if data is None:
         raise BrickFault(f"brick {brick.id} returned no data")
-    return ShardBytes(xxhash.xxh3_64_intdigest(data)), data
+    return ShardBytes(checksum_of(data)), data
 
 
 def _read_body(brick: Brick, request: ReadBody) -> tuple[BrickReply, Buffer]:
     _check_length(request.length)
     if not request.length:
-        return ShardBytes(xxhash.xxh3_64_intdigest(b"")), b""
-    body = memoryview(mmap.mmap(-1, request.length))  # page-aligned for direct I/O
+        return ShardBytes(checksum_of(b"")), b""
+    body = _buffer(request.length)
     brick.read_into(request.segment, request.index, body)
-    return ShardBytes(xxhash.xxh3_64_intdigest(body)), body
+    return ShardBytes(checksum_of(body)), body

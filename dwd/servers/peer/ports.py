@@ -4,7 +4,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from dwd.codec.buffer_pool import Buffer
+from dwd.model.data_peer import DataPeer
 from dwd.model.ids import NodeId, VolumeId
+from dwd.system.native._native import TlsContext
 
 
 class PeerStream(Protocol):
@@ -67,3 +69,16 @@ class PeerListener(Protocol):
 
     async def accept(self) -> PeerStream:
         """Return the next connection. The caller must call secure() on it."""
+
+
+class DataCredentials(Protocol):
+    """This node's current certificates, as the server of data connections needs them."""
+
+    volume: VolumeId
+    data_server: TlsContext
+
+    def data_peer(self, der: bytes) -> DataPeer:
+        """Return the holder of a verified certificate. Raises NotTrusted."""
+
+    def trusts(self, der: bytes, volume: VolumeId) -> bool:
+        """Return whether a certificate's CA is still trusted."""

@@ -131,12 +131,13 @@ class RemoteMountServer:
     async def _admit(self, stream: PeerStream) -> Identity:
         if stream.access_key is None or not stream.is_trusted:
             raise NotTrusted("mounting requires a mount certificate from this cluster's CA")
-        identity = await self._check(stream.access_key)
+        identity = await self.check(stream.access_key)
         if self.connected >= CONNECTIONS_MAX:
             raise Overloaded(f"this node has {CONNECTIONS_MAX} remote mounts, which is the limit; use another node")
         return identity
 
-    async def _check(self, access_key: str) -> Identity:
+    async def check(self, access_key: str) -> Identity:
+        """Return the user of a credential that may mount now. Raises DwError, also if that cannot be checked."""
         with trio.move_on_after(_CHECK_S_MAX):
             return _check_role((await self._users.lookup(CredentialRequest(access_key=access_key))).identity)
         raise Unreachable("this node cannot reach its cluster's leader; see `dwd node ls`")
@@ -154,7 +155,7 @@ class RemoteMountServer:
 
         async def check() -> None:
             try:
-                await self._check(secured.access_key or "")
+                await self.check(secured.access_key or "")
             except DwError as failure:
                 _log.warning("disconnecting the mount of user %s from %s: %s", user.name, secured.remote, failure)
                 raise

@@ -32,9 +32,10 @@ from dwd.security.audit.logins import LoginMonitor
 from dwd.servers.peer.bricks import BrickServer
 from dwd.servers.peer.calls import CallServices, PeerCallServer
 from dwd.servers.peer.clones import CloneGuard
+from dwd.servers.peer.data import DataServer, DataServices
 from dwd.servers.peer.frames import PeerFrames
 from dwd.servers.peer.geo import RegionCallServer, RegionServices
-from dwd.servers.peer.ports import PeerListener, PeerStream
+from dwd.servers.peer.ports import DataCredentials, PeerListener, PeerStream
 from dwd.servers.peer.remote_mounts import RemoteMountServer
 from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.wire.brick_messages import BRICK_BODY_BYTES_MAX, IMAGE_BYTES_MAX
@@ -102,6 +103,7 @@ class PeerServices:
     logins: LoginMonitor
     groups: Callable[[Purpose, PeerStream], Awaitable[None]]  # serves the purposes for groups
     histories: HistoryCheck
+    credentials: DataCredentials
 
 
 @attrs.define(eq=False)
@@ -122,6 +124,9 @@ class PeerGateway:
         self._established: set[_Connection] = set()
         self._joining = ConnectionSlots(_JOINING_MAX)
         self._last_logged: dict[tuple[str, str], float] = {}  # when each refusal was last logged
+        self.data: Final = DataServer(
+            DataServices(services.credentials, self._admits_node, self._welcome_data, services.bricks, services.mounts)
+        )
 
     async def serve(self, listener: PeerListener) -> None:
         """Accept and serve connections until cancelled."""
@@ -133,16 +138,18 @@ class PeerGateway:
     @property
     def connected(self) -> frozenset[NodeId]:
         """The nodes that have an inbound connection open."""
-        return frozenset(connection.node for connection in self._established if connection.node)
+        return frozenset(connection.node for connection in self._established if connection.node) | self.data.connected
 
     def hang_up(self, node: NodeId) -> None:
         """Close all connections from a node that has been removed."""
+        self.data.hang_up(node)
         for connection in self._established:
             if connection.node == node:
                 connection.scope.cancel()
 
     def hang_up_distrusted(self) -> None:
         """Close all connections whose certificate was issued by a CA that is no longer trusted."""
+        self.data.hang_up_distrusted()
         for connection in self._established:
             if not connection.frames.stream.is_trusted:
                 connection.scope.cancel()
@@ -250,6 +257,19 @@ class PeerGateway:
         if connection.node:
             self._services.appeared(connection.node)
         return hello
+
+    def _admits_node(self, node: NodeId) -> bool:
+        return self._services.is_member(node) and self._services.is_known(node)
+
+    def _welcome_data(self, hello: PeerHello, node: NodeId) -> PeerWelcome:
+        """Answer the hello on an admitted node's data connection. Raises DwError."""
+        services = self._services
+        if (hello.volume, hello.node, hello.purpose) != (services.volume, node, Purpose.BRICKS):
+            raise NotTrusted(f"the hello on a data connection must be that of node {node} for this volume's bricks")
+        check_supported(f"node {node}", hello.supports, services.version())
+        services.histories.check_peer(services.volume, node, hello.history)
+        services.appeared(node)
+        return PeerWelcome(agreed_protocol(hello), services.node, NEWEST, services.clones.own_run, None)
 
     def _compare_histories(self, hello: PeerHello, stream: PeerStream) -> LogHistory | None:
         """Check the caller's history, and return the one for the reply. Raises HistoryForked, Unreachable."""

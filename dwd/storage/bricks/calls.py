@@ -22,7 +22,7 @@ from dwd.model.buckets import BUCKET_CALL_S_MAX, is_bucket
 from dwd.model.errors import BrickFault, CorruptShard, DwError, FormatTooNew, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.trace import SpanScope
-from dwd.ports import Brick, RemoteReads, SentRead
+from dwd.ports import Brick
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.consensus.leader_term import still_holds
 from dwd.system.runtime.delays import DELAYS
@@ -174,36 +174,6 @@ class ShardRead:
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(self.answered.set)
 
-    def send(self) -> SentRead | None:
-        """Send the request to a remote brick, or return None if the read needs a thread."""
-        brick, part = self.brick, self.part
-        if not isinstance(brick, RemoteReads):
-            return None
-        return brick.send_read(self.segment, part.index, part.offset, part.length)
-
-    async def receive(self, sent: SentRead) -> None:
-        """Wait for the reply to a remote read. If this is cancelled, a thread continues to wait."""
-        try:
-            with DELAYS.during("brick", str(self.brick.id)):
-                await sent.arrival()
-        except BaseException:
-            token = trio.lowlevel.current_trio_token()
-            trio.lowlevel.start_thread_soon(lambda: self._finish_late(sent, token), lambda _: None)
-            raise
-        self._finish(sent)
-
-    def _finish(self, sent: SentRead) -> None:
-        try:
-            self.found = sent.finish()
-        except UNREADABLE as failure:
-            self.failure = failure
-
-    def _finish_late(self, sent: SentRead, token: trio.lowlevel.TrioToken) -> None:
-        with DELAYS.during("brick", str(self.brick.id)):
-            self._finish(sent)
-        with suppress(trio.RunFinishedError):
-            token.run_sync_soon(self.answered.set)
-
 
 class BrickCalls:
     """The single entry point for shard reads and writes."""
@@ -301,17 +271,12 @@ class BrickCalls:
 
     async def request(self, read: ShardRead, timeout_s: float) -> float:
         """Run a read and return the seconds waited. After `timeout_s`, the result arrives later or never."""
-        began = trio.current_time()
-        if (sent := read.send()) is not None:
-            with trio.move_on_at(began + timeout_s):
-                await read.receive(sent)
-        else:
-            async with self._calls:
-                began = trio.current_time()
-                with trio.move_on_after(timeout_s):
-                    await trio.to_thread.run_sync(
-                        read.perform, trio.lowlevel.current_trio_token(), limiter=_UNBOUNDED, abandon_on_cancel=True
-                    )
+        async with self._calls:
+            began = trio.current_time()
+            with trio.move_on_after(timeout_s):
+                await trio.to_thread.run_sync(
+                    read.perform, trio.lowlevel.current_trio_token(), limiter=_UNBOUNDED, abandon_on_cancel=True
+                )
         read.given_up = True
         seconds = trio.current_time() - began
         self._bricks.report(read.brick.id, seconds, read.failure)

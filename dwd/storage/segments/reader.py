@@ -31,7 +31,7 @@ from dwd.model.ids import SegmentId, ShardIndex
 from dwd.model.outages import UNREADABLE_NOW
 from dwd.model.segment import Segment
 from dwd.placement.locality import ShardLocality, nearest_copy, nearest_first
-from dwd.ports import Brick, RemoteReads
+from dwd.ports import Brick, OnAnotherNode
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.calls import UNREADABLE, BrickCalls, ShardRead
 from dwd.storage.bricks.reprobe import seek
@@ -99,7 +99,7 @@ class SegmentReader:
                 piece = self._computed.find(segment.id, part) if self._computed.any else None
                 if piece is None and brick is not None:
                     piece = brick.read(segment.id, part.index, part.offset, part.length, wait=False)
-                    if piece is None and poll and length <= POLL_BYTES_MAX and not isinstance(brick, RemoteReads):
+                    if piece is None and poll and length <= POLL_BYTES_MAX and not isinstance(brick, OnAnotherNode):
                         piece = self._poll(brick, segment.id, part)
             except UNREADABLE:
                 return None

@@ -7,6 +7,9 @@ OPENSSL_VERSION: str
 XXHASH_VERSION: str
 ZSTD_VERSION: str
 
+# The XXH3-64 of each block, packed in the machine's byte order. The last block may be shorter.
+def checksums(data: ReadableBuffer, block_bytes: int, /) -> bytes: ...
+
 @final
 class TlsContext:
     # The arguments are PEM. Raises ValueError if one cannot be used.

@@ -36,6 +36,7 @@ static inline PyObject *appended(PyObject *list, PyObject *item)
 }
 
 /* Each adds the names of one file to the module, and returns 0, or -1 with an exception set. */
+int add_checksum(PyObject *module);
 int add_connection(PyObject *module);
 int add_kernel_reads(PyObject *module);
 int add_place_reader(PyObject *module);

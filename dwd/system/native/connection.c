@@ -230,6 +230,14 @@ static bool seal_parts(struct connection *connection, const struct iovec *parts,
     return !filled || seal_record(connection, joined, filled);
 }
 
+/* A server that refuses a certificate sends an alert and disconnects, which can fail the client's first send. */
+static int cause_of_reset(struct connection *connection, int error)
+{
+    char byte;
+    connection->socket_error = 0;
+    return connection_receive(connection, &byte, 1, 0) == EKEYREJECTED ? EKEYREJECTED : error;
+}
+
 int connection_send(struct connection *connection, const struct iovec *parts, int count, double deadline)
 {
     size_t length = 0;
@@ -243,7 +251,7 @@ int connection_send(struct connection *connection, const struct iovec *parts, in
     connection->output_batch = NULL;
     connection->output_length = 0;
     connection->sent += error ? 0 : length;
-    return error;
+    return error == EPIPE || error == ECONNRESET ? cause_of_reset(connection, error) : error;
 }
 
 int connection_receive(struct connection *connection, void *buffer, size_t length, double deadline)

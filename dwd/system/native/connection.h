@@ -5,7 +5,7 @@
  * connection can only be freed. No function keeps a pointer to the caller's buffers. A deadline may be INFINITY.
  *
  * EKEYREJECTED means that one side refused the other's certificate, and EPROTO is any other failure of TLS. A client
- * learns that it was refused only after the handshake, and may see a reset instead.
+ * learns that it was refused only from its first send or receive.
  */
 #pragma once
 

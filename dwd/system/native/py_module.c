@@ -4,7 +4,7 @@
 static struct PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "_native", .m_size = -1};
 
 static int (*const parts[])(PyObject *) = {
-    add_connection, add_kernel_reads, add_place_reader, add_read_server, add_tls_context, add_versions,
+    add_checksum, add_connection, add_kernel_reads, add_place_reader, add_read_server, add_tls_context, add_versions,
 };
 
 PyMODINIT_FUNC PyInit__native(void)

@@ -4,7 +4,6 @@ Any failure other than an error reply from the peer closes the connection, becau
 unknown.
 """
 
-import errno
 import select
 import socket
 import ssl
@@ -12,8 +11,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from time import monotonic
 from typing import Final
-
-import trio
 
 from dwd.codec.frame import HEADER_BYTES, decode_header, encode_header
 from dwd.model.cluster import parse_address
@@ -39,7 +36,6 @@ class BlockingConnection:
             Unreachable: the connection cannot be established.
             NotTrusted: the peer is not the expected one.
         """
-        self.context: Final = context
         self._where = where
         endpoint = parse_address(address)
         try:
@@ -59,8 +55,6 @@ class BlockingConnection:
             raise NotTrusted(f"{where}: {refusal}") from refusal
         self._deadline = 0.0
         self._is_open = True
-        self._pending_error: OSError | None = None  # met by `arrival`, and raised by `receive`
-        self._prefetched = bytearray()  # received by `arrival`, and not yet returned by `receive`
         self.protocol = 0  # the negotiated protocol version, set after the handshake
 
     def _failure(self, error: OSError) -> Unreachable | NotTrusted:
@@ -71,7 +65,7 @@ class BlockingConnection:
     @property
     def is_usable(self) -> bool:
         """Whether another request can be sent: nothing has failed and the peer has not disconnected."""
-        if not self._is_open or self._prefetched:
+        if not self._is_open:
             return False
         poll = select.poll()
         poll.register(self._socket, select.POLLIN)
@@ -110,29 +104,6 @@ class BlockingConnection:
                 self._apply_deadline()
                 sent += self._socket.send(view[sent:])
 
-    async def arrival(self, body_max: int, payload_max: int) -> None:
-        """Wait in the event loop until `receive` can return a frame, or fail, without blocking."""
-        prefetched, wanted = self._prefetched, HEADER_BYTES
-        self._socket.settimeout(0)
-        await trio.lowlevel.wait_readable(self._socket)
-        while len(prefetched) < wanted:
-            try:
-                if not (more := self._socket.recv(_SEND_JOIN_BYTES)):
-                    raise ConnectionResetError(0, "connection closed by the peer")
-                prefetched += more
-                if len(prefetched) >= HEADER_BYTES:
-                    wanted = HEADER_BYTES + sum(decode_header(prefetched[:HEADER_BYTES], body_max, payload_max)[1:])
-            except ssl.SSLWantReadError:
-                await trio.lowlevel.wait_readable(self._socket)
-            except ssl.SSLWantWriteError:
-                await trio.lowlevel.wait_writable(self._socket)
-            except BadRequest as refusal:
-                self._pending_error = OSError(errno.EPROTO, str(refusal))
-                return
-            except OSError as error:
-                self._pending_error = error
-                return
-
     def receive(self, body_max: int, payload_max: int, into: memoryview | None = None) -> tuple[bytes, bytearray]:
         """Receive a frame and return its body and payload.
 
@@ -163,10 +134,7 @@ class BlockingConnection:
         return buffer
 
     def _fill(self, view: memoryview) -> None:
-        filled = min(len(view), len(self._prefetched))
-        if filled:
-            view[:filled] = self._prefetched[:filled]
-            del self._prefetched[:filled]
+        filled = 0
         while filled < len(view):
             self._apply_deadline()
             count = self._socket.recv_into(view[filled:])
@@ -175,8 +143,6 @@ class BlockingConnection:
             filled += count
 
     def _apply_deadline(self) -> None:
-        if self._pending_error is not None:
-            raise self._pending_error
         left = self._deadline - monotonic()
         if left <= 0:
             raise TimeoutError

@@ -20,6 +20,7 @@ from dwd.wire.peer_messages import Purpose
 
 PREAMBLE: Final = struct.Struct(">4sI")
 PREAMBLE_MAGIC: Final = b"dwg1"  # a TLS handshake begins with the byte 22
+DATA_GROUP: Final = 0xFFFFFFFF  # no group, but a data connection; see connection.c
 GROUP_SOCKETS: Final = MappingProxyType(
     {
         Purpose.GROUP_CONTROL: GROUP_CONTROL_SOCKET,

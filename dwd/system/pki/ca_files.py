@@ -161,6 +161,12 @@ class Issuer:
             )
         return certificates.issue(self._authority, csr, self._volume, node, self._clock.now_ns())
 
+    def issue_reader(self, node: NodeId) -> tuple[bytes, bytes]:
+        """Issue a certificate and key (PEM) for a mount on a node. Must not be called on a witness."""
+        key = certificates.make_key()
+        csr = certificates.make_request(key)
+        return certificates.issue_reader(self._authority, csr, self._volume, node, self._clock.now_ns()), key
+
     def issue_mount(self, access_key: str, csr: bytes) -> bytes:
         """Issue a certificate (PEM) for a client-only mount. Must not be called on a witness. Raises BadRequest."""
         return certificates.issue_mount(self._authority, csr, self._volume, access_key, self._clock.now_ns())

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from dwd.model.data_peer import DataPeer
 from dwd.model.errors import BadRequest, CorruptIdentity, NotTrusted
 from dwd.model.ids import NodeId, VolumeId
 
@@ -35,6 +36,7 @@ _DAY_NS: Final = 86_400 * 1_000_000_000
 _CLOCK_SKEW: Final = dt.timedelta(days=1)
 _NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/node/([1-9][0-9]{0,17})", re.ASCII)
 _MOUNT_NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/mount/(\w+)", re.ASCII)
+_READER_NAME: Final = re.compile(r"dwfs://([0-9a-f]{32})/reader/([1-9][0-9]{0,17})", re.ASCII)
 _MOUNT_DAYS: Final = 7  # a mount gets a new certificate when it next connects
 _PRIVATE: Final = b"-----BEGIN PRIVATE KEY-----"
 _CURVE: Final = ec.SECP256R1
@@ -147,9 +149,18 @@ def issue_metrics(
 
 def issue_mount(authority: CertificateAuthority, csr: bytes, volume: VolumeId, access_key: str, now_ns: int) -> bytes:
     """Issue a client certificate (PEM) that names a credential instead of a node. Raises as issue() does."""
+    return _issue_client(authority, csr, f"dwfs://{volume.hex()}/mount/{access_key}", now_ns)
+
+
+def issue_reader(authority: CertificateAuthority, csr: bytes, volume: VolumeId, node: NodeId, now_ns: int) -> bytes:
+    """Issue a certificate (PEM) that lets a mount on a node open data connections. Raises as issue() does."""
+    return _issue_client(authority, csr, f"dwfs://{volume.hex()}/reader/{node}", now_ns)
+
+
+def _issue_client(authority: CertificateAuthority, csr: bytes, uri: str, now_ns: int) -> bytes:
     public = _load_request(csr)
     issuer, key = _load_certificate(authority.certificate), _load_key(authority.key)
-    name = x509.UniformResourceIdentifier(f"dwfs://{volume.hex()}/mount/{access_key}")
+    name = x509.UniformResourceIdentifier(uri)
     certificate = (
         _new_builder(public, _subject("mount"), issuer.subject, now_ns, _MOUNT_DAYS)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -168,6 +179,17 @@ def mount_access_key(der: bytes, volume: VolumeId) -> str | None:
     uris = _uris(der)
     found = _MOUNT_NAME.fullmatch(uris[0]) if len(uris) == 1 else None
     return found[2] if found is not None and found[1] == volume.hex() else None
+
+
+def data_peer(der: bytes, volume: VolumeId) -> DataPeer:
+    """Return the holder of an already verified certificate. Raises NotTrusted if it allows no data connection."""
+    if (access_key := mount_access_key(der, volume)) is not None:
+        return DataPeer(access_key=access_key)
+    uris = _uris(der)
+    found = (_NAME.fullmatch(uris[0]) or _READER_NAME.fullmatch(uris[0])) if len(uris) == 1 else None
+    if found is None or found[1] != volume.hex():
+        raise NotTrusted(f"the certificate is not for a node or mount of this volume: it names {uris}")
+    return DataPeer(NodeId(int(found[2])), is_node=found.re is _NAME)
 
 
 def may_read_metrics(der: bytes | None, volume: VolumeId) -> bool:

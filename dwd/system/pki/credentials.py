@@ -14,13 +14,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, TypeVar
 
+from dwd.model.data_peer import DataPeer
 from dwd.model.errors import CorruptIdentity, NotTrusted, RegionNotTrusted
 from dwd.model.ids import NodeId, VolumeId
 from dwd.model.log_history import HistoryCheck
 from dwd.system.host.durable_files import read_small
+from dwd.system.native._native import TlsContext
 from dwd.system.pki.certificates import (
     CertificateIdentity,
     certified,
+    data_peer,
     der_of,
     is_issued_by,
     is_requested_by_holder,
@@ -62,17 +65,20 @@ class Credentials:
         self._load()
 
     def _load(self) -> None:
-        authority, certificate, _ = self.files
+        authority, certificate, key = self.files
         try:
             self.authority = read_small(authority)
             self._trusted = split_bundle(self.authority)
             self.pem = read_small(certificate)
             self.certificate = der_of(self.pem)
             own = certified(self.certificate)
+            pems = (b"".join(self._trusted), self.pem, read_small(key))
+            # Set before `client`, which the threads of a connection pool read first to tell outdated connections.
+            self.data_server, self.data_client = TlsContext(*pems, is_server=True), TlsContext(*pems)
             self._server = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), authority, *self.files[1:])
             self._client = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), authority, *self.files[1:])
             self._for_regions = self._regions_context()
-        except (OSError, CorruptIdentity) as error:  # an SSLError is an OSError
+        except (OSError, ValueError, CorruptIdentity) as error:  # an SSLError is an OSError
             raise CorruptIdentity(
                 f"{certificate.parent}: {error}; restore this directory from a backup, or rejoin the cluster with "
                 "an empty data directory"
@@ -141,6 +147,10 @@ class Credentials:
             return None
         return mount_access_key(der, self.volume)
 
+    def data_peer(self, der: bytes) -> DataPeer:
+        """Return the holder of a certificate that a data connection has verified. Raises NotTrusted."""
+        return data_peer(der, self.volume)
+
     def trusts(self, der: bytes, volume: VolumeId) -> bool:
         """Return whether a previously presented certificate for a node of `volume` is still trusted."""
         authorities = self._trusted if volume == self.volume else self._regions.get(volume, ())
@@ -163,11 +173,7 @@ class Credentials:
     def check_peer(self, connection: ssl.SSLSocket, node: NodeId) -> None:
         """Check that the peer is the intended node. Raises NotTrusted."""
         found = self.peer_of(connection)
-        if found is None or found.node != node:
-            responder = "nobody" if found is None else f"node {found.node}"
-            raise NotTrusted(
-                f"{responder} responded at that address instead of node {node}; the address has been reassigned"
-            )
+        check_node(None if found is None else found.node, node)
 
 
 class RegionCredentials(Credentials):
@@ -190,6 +196,15 @@ class RegionCredentials(Credentials):
         """Check that the peer is any node of the remote region. Raises NotTrusted."""
         if self.peer_of(connection) is None:
             raise NotTrusted("the peer at that address is not a node of that region")
+
+
+def check_node(found: NodeId | None, node: NodeId) -> None:
+    """Raise NotTrusted unless the node that has responded is the one that was dialed."""
+    if found != node:
+        responder = "nobody" if found is None else f"node {found}"
+        raise NotTrusted(
+            f"{responder} responded at that address instead of node {node}; the address has been reassigned"
+        )
 
 
 def joining_context(authority: bytes | None) -> ssl.SSLContext:

@@ -3,6 +3,9 @@
 Calls block, so they are made in threads, and each has a timeout. An unreachable daemon raises a BrickFault caused by
 EHOSTUNREACH, which does not count against the brick. A slow connection failure is remembered briefly, so that other
 callers do not each wait for it. Data that is read is verified again on arrival.
+
+Requests travel on data connections. A node that declines one gets an ordinary peer connection, on which an older
+release serves the requests, and a current one may explain its refusal.
 """
 
 import errno
@@ -10,13 +13,12 @@ import ssl
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from time import monotonic
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
-import xxhash
 
+from dwd.codec.blocks import checksum_of
 from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import (
     BadRequest,
@@ -26,16 +28,19 @@ from dwd.model.errors import (
     Fault,
     NoSpace,
     Refusal,
+    Unreachable,
     VolumeMismatch,
     is_exhaustion,
 )
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.trace import TRACE, SpanKind, SpanScope
-from dwd.ports import BrickSpace, RemoteReads, SentRead
+from dwd.ports import BrickSpace, OnAnotherNode
 from dwd.system.net.blocking_connection import BlockingConnection
+from dwd.system.net.data_connection import DataConnection, is_declined
 from dwd.system.net.peer_dialer import check_welcome, hello
 from dwd.system.pki.credentials import Credentials
+from dwd.system.runtime.cores import scaled
 from dwd.wire.brick_messages import (
     BRICK_BODY_BYTES_MAX,
     QUARANTINE_SINCE,
@@ -62,8 +67,8 @@ from dwd.wire.brick_messages import (
 from dwd.wire.failures import revived
 from dwd.wire.peer_messages import TRACED_SINCE, PeerDone, PeerFailed, Purpose, encode_peer, in_envelope
 
-_BRICK_CONNECTIONS_MAX: Final = 8  # connections in use for one brick; further calls wait for a free one
-_CONNECTIONS_MAX: Final = 3 * _BRICK_CONNECTIONS_MAX  # likewise for a node: two hung bricks leave a full share
+_BRICK_CONNECTIONS_MAX: Final = 8  # in use for one brick, on up to four cores; further calls wait for a free one
+_ORDINARY_S_MAX: Final = 120.0  # then an ordinary connection is closed, so that a data connection is tried again
 _IDLE_S_MAX: Final = 120.0  # then a connection is closed; longer than any probe interval, to save handshakes
 _BORROW_TIMEOUT_S: Final = 5.0  # how long to wait for a free connection
 _BACKOFF_S: Final = 1.0  # how long other callers fail fast after a failed connection attempt
@@ -71,22 +76,18 @@ _REFUSED_BACKOFF_S: Final = 30.0  # the same, after the node refused this one
 _PROBE_S_MAX: Final = 4.0  # shorter than the probe timeout in `Bricks`
 _REPLY_TIMEOUT_S: Final = 15.0  # longer than the remote node's disk timeout, so that it can report that error
 _DEVICE_BITS: Final = 64
-_SENT_BYTES_MAX: Final = 128 * 1024  # a larger reply is decrypted in a thread
+
+BrickConnection: TypeAlias = DataConnection | BlockingConnection
 
 
-@attrs.frozen
-class _IdleConnection:
-    connection: BlockingConnection
-    since: float
+@attrs.define(eq=False)
+class _Entry:
+    """A connection of the pool."""
 
-
-@attrs.frozen
-class _SentRead:
-    connection: BlockingConnection
-    finish: Callable[[], Buffer]
-
-    async def arrival(self) -> None:
-        await self.connection.arrival(BRICK_BODY_BYTES_MAX, _SENT_BYTES_MAX)
+    connection: BrickConnection
+    context: ssl.SSLContext  # stands for the credentials with which it was opened
+    opened: float
+    returned: float = 0.0
 
 
 class BrickConnectionPool:
@@ -97,12 +98,12 @@ class BrickConnectionPool:
         self.node: Final = node
         self._credentials = credentials
         self._address = address
-        self._slots = threading.BoundedSemaphore(_CONNECTIONS_MAX)
         self._brick_slots = defaultdict[BrickId, threading.BoundedSemaphore](
-            lambda: threading.BoundedSemaphore(_BRICK_CONNECTIONS_MAX)
+            lambda: threading.BoundedSemaphore(scaled(_BRICK_CONNECTIONS_MAX, 2))
         )
         self._lock = threading.Lock()
-        self._idle: list[_IdleConnection] = []
+        self._idle: list[_Entry] = []
+        self._borrowed: dict[BrickConnection, _Entry] = {}
         self._used: list[ssl.SSLContext] = []  # the TLS contexts of connections that are being opened or are in use
         self._backoff_until = 0.0
         self._problem = ""
@@ -117,7 +118,7 @@ class BrickConnectionPool:
     def renew(self) -> None:
         """Close idle connections with outdated credentials. Those in use are closed when they are returned."""
         with self._lock:
-            old = [entry for entry in self._idle if entry.connection.context is not self._credentials.client]
+            old = [entry for entry in self._idle if entry.context is not self._credentials.client]
             self._idle = [entry for entry in self._idle if entry not in old]
         for entry in old:
             entry.connection.close()
@@ -126,73 +127,55 @@ class BrickConnectionPool:
     def are_current(self) -> bool:
         """Whether every connection uses the node's current credentials."""
         with self._lock:
-            contexts = [*self._used, *(entry.connection.context for entry in self._idle)]
+            contexts = [*self._used, *(entry.context for entry in self._idle)]
             return all(context is self._credentials.client for context in contexts)
 
-    def borrow(self, brick: BrickId) -> BlockingConnection:
+    def borrow(self, brick: BrickId) -> BrickConnection:
         """Take a ready connection from the pool, or open one. The caller must return it with give_back().
 
         Raises:
             BrickFault: no connection is available.
         """
-        if not self._acquire(brick, _BORROW_TIMEOUT_S):
+        with self._lock:
+            slots = self._brick_slots[brick]
+        if not slots.acquire(timeout=_BORROW_TIMEOUT_S):
             text = f"brick {brick}: node {self.node} has too many unanswered brick requests"
             raise BrickFault(text) from _no_route(text)
         try:
-            return self._take_idle() or self._dial()
+            entry = self._take_idle() or self._dial()
         except BaseException:
-            self._release(brick)
+            slots.release()
             raise
+        self._borrowed[entry.connection] = entry
+        return entry.connection
 
-    def borrow_idle(self, brick: BrickId) -> BlockingConnection | None:
-        """Take a ready connection without blocking, or return None. See `borrow`."""
-        if not self._acquire(brick, 0):
-            return None
-        connection = self._take_idle()
-        if connection is None:
-            self._release(brick)
-        return connection
-
-    def give_back(self, brick: BrickId, connection: BlockingConnection) -> None:
+    def give_back(self, brick: BrickId, connection: BrickConnection) -> None:
         """Return a connection to the pool, or close it if it is unusable or outdated."""
+        entry = self._borrowed.pop(connection)
+        entry.returned = now = monotonic()
+        is_expired = isinstance(connection, BlockingConnection) and now - entry.opened > _ORDINARY_S_MAX
         with self._lock:
-            self._used.remove(connection.context)
-            if connection.is_usable and connection.context is self._credentials.client:
-                self._idle.append(_IdleConnection(connection, monotonic()))
+            self._used.remove(entry.context)
+            if connection.is_usable and entry.context is self._credentials.client and not is_expired:
+                self._idle.append(entry)
             else:
                 connection.close()
-            if self._idle and monotonic() - self._idle[0].since > _IDLE_S_MAX:  # left over from a burst
+            if self._idle and now - self._idle[0].returned > _IDLE_S_MAX:  # left over from a burst
                 self._idle.pop(0).connection.close()
-        self._release(brick)
-
-    def _acquire(self, brick: BrickId, timeout_s: float) -> bool:
-        """Take a slot of the brick and then of the node, so that the queue of a hung brick holds up no other."""
-        deadline = monotonic() + timeout_s
-        with self._lock:
-            brick_slots = self._brick_slots[brick]
-        if not brick_slots.acquire(timeout=timeout_s):
-            return False
-        if not self._slots.acquire(timeout=max(0, deadline - monotonic())):
-            brick_slots.release()
-            return False
-        return True
-
-    def _release(self, brick: BrickId) -> None:
-        self._slots.release()
         self._brick_slots[brick].release()
 
-    def _take_idle(self) -> BlockingConnection | None:
+    def _take_idle(self) -> _Entry | None:
         while True:
             with self._lock:
                 if not self._idle:
                     return None
                 entry = self._idle.pop()
-                if entry.connection.is_usable and monotonic() - entry.since <= _IDLE_S_MAX:
-                    self._used.append(entry.connection.context)
-                    return entry.connection
+                if entry.connection.is_usable and monotonic() - entry.returned <= _IDLE_S_MAX:
+                    self._used.append(entry.context)
+                    return entry
             entry.connection.close()
 
-    def _dial(self) -> BlockingConnection:
+    def _dial(self) -> _Entry:
         with self._lock:
             if self._problem and monotonic() < self._backoff_until:
                 raise BrickFault(self._problem) from _no_route(self._problem)
@@ -213,7 +196,7 @@ class BrickConnectionPool:
             self._record_attempt(failure)
             raise BrickFault(str(failure)) from _no_route(str(failure))
         self._record_attempt(None)
-        return connection
+        return _Entry(connection, context, monotonic())
 
     def _record_attempt(self, failure: DwError | None) -> None:
         """Record the result of a connection attempt.
@@ -226,11 +209,20 @@ class BrickConnectionPool:
             self._problem = str(failure) if needs_backoff else ""
             self._backoff_until = monotonic() + (_REFUSED_BACKOFF_S if isinstance(failure, Refusal) else _BACKOFF_S)
 
-    def _handshake(self, address: str, description: str, context: ssl.SSLContext) -> BlockingConnection:
+    def _handshake(self, address: str, description: str, context: ssl.SSLContext) -> BrickConnection:
         credentials = self._credentials
-        connection = BlockingConnection(address, description, context, lambda s: credentials.check_peer(s, self.node))
         try:
-            connection.send(encode_peer(hello(credentials, Purpose.BRICKS)), (), _PROBE_S_MAX)
+            return self._greet(DataConnection(address, description, credentials, self.node))
+        except Unreachable as failure:
+            if not is_declined(failure):
+                raise
+        return self._greet(
+            BlockingConnection(address, description, context, lambda s: credentials.check_peer(s, self.node))
+        )
+
+    def _greet(self, connection: BrickConnection) -> BrickConnection:
+        try:
+            connection.send(encode_peer(hello(self._credentials, Purpose.BRICKS)), (), _PROBE_S_MAX)
             connection.protocol = check_welcome(connection.receive(BRICK_BODY_BYTES_MAX, 0)[0]).protocol
         except DwError:
             connection.close()
@@ -238,7 +230,7 @@ class BrickConnectionPool:
         return connection
 
 
-class RemoteBrick(RemoteReads):
+class RemoteBrick(OnAnotherNode):
     """The `Brick` implementation for a brick on another node, created by open_remote_brick."""
 
     def __init__(self, pool: BrickConnectionPool, brick: BrickId, uuid: bytes) -> None:
@@ -294,27 +286,6 @@ class RemoteBrick(RemoteReads):
             raise CorruptShard(f"brick {self._brick}: invalid byte range {offset} to {offset + length}")
         request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
         return self._read(request, length, None)
-
-    def send_read(self, segment: SegmentId, index: ShardIndex, offset: int, length: int) -> SentRead | None:
-        """Send a small, untraced read request on an idle connection, whose empty buffer accepts it at once."""
-        if length > _SENT_BYTES_MAX or TRACE.get() is not None:
-            return None
-        if (connection := self._pool.borrow_idle(self._brick)) is None:
-            return None
-        request = ReadShard(self._brick, self._uuid, segment, index, offset, length)
-        try:
-            self._send(connection, request, (), _REPLY_TIMEOUT_S)
-        except BrickFault:
-            self._pool.give_back(self._brick, connection)
-            return None  # the thread tries another connection, and reports the failure
-        return _SentRead(connection, partial(self._finish_read, connection, request))
-
-    def _finish_read(self, connection: BlockingConnection, request: ReadShard) -> Buffer:
-        try:
-            reply, data = self._receive(connection, None)
-        finally:
-            self._pool.give_back(self._brick, connection)
-        return self._verified(request, request.length, reply, data)
 
     def read_into(self, segment: SegmentId, index: ShardIndex, body: memoryview) -> None:
         """Read and verify a shard's entire body into a buffer of that length. Blocks. Raises as read() does."""
@@ -411,7 +382,7 @@ class RemoteBrick(RemoteReads):
             raise BrickFault(
                 f"brick {self._brick} sent an unexpected reply: {type(reply).__name__} with {len(found)} bytes"
             )
-        if xxhash.xxh3_64_intdigest(found) != reply.checksum:
+        if checksum_of(found) != reply.checksum:
             shard = f"shard {request.segment:016x}.{request.index}"
             raise CorruptShard(f"brick {self._brick}, {shard}: corrupted in transit from node {self.node}")
         return found
@@ -433,7 +404,7 @@ class RemoteBrick(RemoteReads):
 
     def _send(
         self,
-        connection: BlockingConnection,
+        connection: BrickConnection,
         request: BrickRequest,
         payload: Sequence[bytes | memoryview],
         timeout_s: float,
@@ -443,7 +414,7 @@ class RemoteBrick(RemoteReads):
         except (Fault, Refusal) as failure:
             raise BrickFault(f"brick {self._brick}: {failure}") from _no_route(str(failure))
 
-    def _receive(self, connection: BlockingConnection, into: memoryview | None) -> tuple[BrickReply, bytearray]:
+    def _receive(self, connection: BrickConnection, into: memoryview | None) -> tuple[BrickReply, bytearray]:
         """Receive a reply and its payload. Raises the remote brick's error, or BrickFault if none arrives."""
         try:
             body, data = connection.receive(BRICK_BODY_BYTES_MAX, STORED_BYTES_MAX, into)
@@ -482,7 +453,7 @@ def open_remote_brick(pool: BrickConnectionPool, brick: BrickId, uuid: bytes) ->
     return remote_brick
 
 
-def _encode_request(connection: BlockingConnection, request: BrickRequest) -> bytes:
+def _encode_request(connection: BrickConnection, request: BrickRequest) -> bytes:
     """Encode a request, in a trace envelope if it is traced and the peer supports tracing."""
     active, body = TRACE.get(), encode_brick(request)
     return body if active is None or connection.protocol < TRACED_SINCE else in_envelope(body, active.context)

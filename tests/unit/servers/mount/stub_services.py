@@ -34,6 +34,7 @@ from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.system.runtime.io_priority import SyncPressure
 from dwd.system.runtime.tracing import Tracing
 from dwd.wire import messages as wire
+from dwd.wire.messages import DataCertificate
 from tests.unit.fixtures.fakes import NoSyncs
 from tests.unit.fixtures.lone_hooks import ignore, no_auditing, no_partitions, open_gate
 from tests.unit.statemachine.volume import Volume
@@ -189,6 +190,7 @@ class Services:
             BoundedStaleness(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
             partitions=no_partitions(),
             auditing=no_auditing(),
+            data_certificate=DataCertificate,
         )
 
     async def answer(self, *, is_fresh: bool) -> None:

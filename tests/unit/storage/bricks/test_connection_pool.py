@@ -8,6 +8,7 @@ import pytest
 from dwd.model.errors import BrickFault
 from dwd.storage.bricks.io import remote_brick
 from dwd.storage.bricks.io.remote_brick import BrickConnectionPool
+from dwd.system.runtime import cores
 
 
 @pytest.fixture
@@ -15,7 +16,8 @@ def pool(monkeypatch):
     credentials = Mock()
     monkeypatch.setattr(remote_brick, "_BORROW_TIMEOUT_S", 0)
     monkeypatch.setattr(remote_brick, "monotonic", lambda: 0)
-    monkeypatch.setattr(BrickConnectionPool, "_handshake", lambda *_: Mock(context=credentials.client))
+    monkeypatch.setattr(BrickConnectionPool, "_handshake", lambda *_: Mock())
+    monkeypatch.setattr(cores, "usable_cores", lambda: 2)
     return BrickConnectionPool(credentials, 1, lambda: "unused")
 
 
@@ -27,13 +29,18 @@ def borrow_all(pool, brick):
     return connections
 
 
-def test_two_hung_bricks_leave_connections_for_the_others(pool):
-    held = {brick: borrow_all(pool, brick) for brick in (1, 2, 3, 4)}
-    assert [len(connections) for connections in held.values()] == [8, 8, 8, 0]
+def test_hung_bricks_leave_connections_for_the_others(pool):
+    held = {brick: borrow_all(pool, brick) for brick in range(12)}
+    assert [len(connections) for connections in held.values()] == [8] * 12
     for connection in held[3]:
         pool.give_back(3, connection)
-    assert pool.borrow_idle(1) is None
-    assert {pool.borrow_idle(4) for _ in range(8)} == set(held[3]), "a refusal costs no slot"
+    assert not borrow_all(pool, 1)
+    assert set(borrow_all(pool, 3)) == set(held[3]), "a refusal costs no slot"
+
+
+def test_more_cores_allow_more_connections(pool, monkeypatch):
+    monkeypatch.setattr(cores, "usable_cores", lambda: 8)
+    assert len(borrow_all(pool, 1)) == 16
 
 
 def test_the_connections_of_a_burst_are_closed_while_one_stays_in_use(pool, monkeypatch):
