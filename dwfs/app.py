@@ -189,7 +189,9 @@ def _client_options(
         label = remote_label(shown_name(os.fsencode(socket.gethostname())), label)
         current = attrs.evolve(volume.remote, token=state.token.get(ONLY) or volume.remote.token)
         dialer = RemoteDialer(current, has_connected=bool(term.reason), on_new_token=partial(state.token.put, ONLY))
-        remote = RemoteVolume(volume.source, dialer.dial, dialer.dial_node, identities=dialer)
+        remote = RemoteVolume(
+            volume.source, dialer.dial, dialer.dial_node, identities=dialer, upload_targets=dialer.upload_targets
+        )
     return ClientOptions(
         path=volume.data / SOCKET_NAME,
         session=SessionId(os.urandom(_SESSION_BYTES)),

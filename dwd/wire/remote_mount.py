@@ -7,6 +7,10 @@ A connection has one of three purposes, which its first frame selects:
   protocol as they are. The node sends them in chunks, each after a CHUNK header; an empty chunk is a heartbeat.
 - Relaying, from a standby to the owner of a volume in PostgreSQL: OpenRelay and Proof, then bytes and chunks likewise.
 
+If Attached has an upload key, the mount may send a payload of at least UPLOAD_BYTES_MIN on a data connection to the
+same address: a frame with the correlation id of its request, and the key as its body. The node answers with an empty
+frame, or disconnects. After the answer, the mount sends the request without a payload.
+
 Any request may be answered with Rejected. Tags and field order are part of the wire format, and the other tags differ
 from those of the peer protocol.
 """
@@ -26,6 +30,8 @@ from dwd.model.units import KIB
 REMOTE_PROTOCOL: Final = 1
 MESSAGE_BYTES_MAX: Final = 16 * KIB
 NONCE_BYTES: Final = 32
+UPLOAD_KEY_BYTES: Final = 16
+UPLOAD_BYTES_MIN: Final = 256 * KIB  # a smaller payload is not worth another round trip
 CHUNK: Final = struct.Struct("<I")  # the number of bytes that follow
 HEARTBEAT_S: Final = 1.0
 SILENCE_S_MAX: Final = 3.0  # the client then tries another node; well below the limits for leases and locks
@@ -97,6 +103,7 @@ class Attached(msgspec.Struct, frozen=True, array_like=True, tag=212):
     """The credential is valid. The node sends nothing more until the client does."""
 
     mounts: Annotated[int, msgspec.Meta(ge=0, le=1 << 16)] | None = None  # its other client-only mounts, if reported
+    upload_key: bytes = b""  # names this connection in uploads; empty if the node takes none
 
 
 class Rejected(msgspec.Struct, frozen=True, array_like=True, tag=33):

@@ -79,6 +79,7 @@ from dwfs.client.replies import AGAIN_MAX, expect, is_retryable
 from dwfs.client.send_queue import SendQueue
 from dwfs.client.timeout_policy import TimeoutPolicy
 from dwfs.client.tracing import KEPT, TRACER
+from dwfs.client.uploads import Uploader, UploadingSendQueue
 from dwfs.client.waits import Interrupted, Wait
 
 _EXPIRY_PERIOD_S: Final = 0.25
@@ -560,7 +561,7 @@ class Client:
 
     async def _serve(self, connection: Connection) -> None:
         """Resend outstanding requests, then deliver replies until the connection is lost."""
-        outbox = SendQueue(connection.socket)
+        outbox = _outbox_of(connection)
         active = _ActiveConnection(connection.socket, connection.reader, Credits(outbox))
         self._connection = active
         self._reply_cache.clear()
@@ -596,7 +597,7 @@ class Client:
     async def _drain(self, connection: _ActiveConnection, run: Callable[[], Awaitable[None]]) -> None:
         try:
             await run()
-        except (OSError, trio.ClosedResourceError):
+        except* (OSError, trio.ClosedResourceError):
             self._drop_connection(connection)
 
     async def _receive(self, connection: _ActiveConnection) -> None:
@@ -708,6 +709,12 @@ class Client:
 
     def _hello_state(self) -> HelloState:
         return HelloState(self._calls.next_request, self._observer.holding())
+
+
+def _outbox_of(connection: Connection) -> SendQueue:
+    if connection.upload_target is None:
+        return SendQueue(connection.socket)
+    return UploadingSendQueue(connection.socket, Uploader(connection.upload_target))
 
 
 def _is_bulk(call: Call) -> bool:

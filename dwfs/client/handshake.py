@@ -6,7 +6,7 @@ the first volume. A path too long for a socket address is reached through /proc/
 
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -38,6 +38,7 @@ from dwfs.client.numbering import UNRECORDED_NUMBERING, Numbering
 from dwfs.client.outages import may_connect_later
 from dwfs.client.replies import failure_of
 from dwfs.client.timeout_policy import HardMode
+from dwfs.client.uploads import UploadTarget
 
 _SOCKET_BUFFER_BYTES: Final = 4096 * KIB  # requested size; capped by net.core.wmem_max
 _BACKOFF_MIN_S: Final = 0.05
@@ -62,6 +63,7 @@ class RemoteVolume:
     dial: Callable[[], Awaitable[socket.socket]]  # raises DwError
     dial_node: Callable[[Address], Awaitable[socket.socket]] | None = None  # also raises OSError
     identities: IdentitySource | None = None
+    upload_targets: Mapping[socket.socket, UploadTarget] = attrs.field(factory=dict, eq=False)
 
 
 @attrs.define
@@ -114,6 +116,7 @@ class Connection:
     reader: FrameReader
     welcome: Welcome
     pushed: tuple[Frame, ...]  # frames received together with the Welcome
+    upload_target: UploadTarget | None = None
 
 
 class Connector:
@@ -266,7 +269,8 @@ class Connector:
             raise VolumeMismatch(f"the daemon at {self._path} now serves a different volume; unmount and mount again")
         self._volume = welcome.volume
         self._options.welcomed()
-        return Connection(sock, reader, welcome, tuple(pushed))
+        upload_target = None if self._options.remote is None else self._options.remote.upload_targets.get(sock)
+        return Connection(sock, reader, welcome, tuple(pushed), upload_target)
 
     def _welcome(self, frame: Frame) -> Welcome:
         reply = decode_reply(frame.body)

@@ -24,6 +24,7 @@ class Offer:
 
     mounts: int | None  # None from a node that is too old to report it
     latency_s: float  # includes the node's check with its leader
+    upload_key: bytes = attrs.field(default=b"", repr=False)
 
 
 class NodeChoice:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -34,6 +35,7 @@ from dwd.wire.remote_mount import (
 )
 from dwfs.client.data_identity import DataIdentity
 from dwfs.client.node_choice import NodeChoice, Offer
+from dwfs.client.uploads import UploadTarget
 from dwfs.config import RemoteOptions, read_token
 
 _STAGGER_S: Final = 0.5  # after this long, the next node is tried in parallel
@@ -72,6 +74,7 @@ class RemoteDialer:
         self._enrollments = 0  # in progress
         self._server: Address | None = None  # of the latest connection
         self.identity: DataIdentity | None = None  # the latest certificate, for data connections
+        self.upload_targets: Final = WeakKeyDictionary[socket.socket, UploadTarget]()  # for the results of dial()
 
     async def dial(self) -> socket.socket:
         """Return a socket that leads to a node that admits the mount, chosen by the balancing policy.
@@ -112,7 +115,7 @@ class RemoteDialer:
             if not attached:
                 raise self._summary(failures)
             best = choice.best(offers)
-            return self._use(best, attached.pop(best))
+            return self._use(best, attached.pop(best), offers[best].upload_key)
         finally:
             for unused in attached.values():
                 unused.close()
@@ -134,7 +137,7 @@ class RemoteDialer:
         if token == self._token:
             self._context = context
 
-    def _use(self, server: Address, secured: ssl.SSLSocket) -> socket.socket:
+    def _use(self, server: Address, secured: ssl.SSLSocket, upload_key: bytes = b"") -> socket.socket:
         try:
             local = start_relay(secured, server.text, partial(self._until_any_serves, server))
         except OSError as error:
@@ -143,6 +146,8 @@ class RemoteDialer:
         log.info("connected to %s", server.text)
         self._has_connected, self._server = True, server
         self._choice.used(server)
+        if upload_key:
+            self.upload_targets[local] = UploadTarget(server, upload_key, self)
         return local
 
     async def _until_any_serves(self, silent: Address) -> None:
@@ -247,7 +252,7 @@ async def _attach_with(server: Address, context: ssl.SSLContext) -> tuple[ssl.SS
     except BaseException:
         secured.close()
         raise
-    return secured, Offer(attached.mounts, trio.current_time() - began)
+    return secured, Offer(attached.mounts, trio.current_time() - began, attached.upload_key)
 
 
 def _is_final(failure: DwError) -> bool:

@@ -57,3 +57,10 @@ def add_user(machine: Machine, name: str, role: str = "mount", *more: str) -> di
 def counters(machines, name):
     rows = (row for machine in machines for row in machine.request("metrics show")["series"])
     return [row["value"] for row in rows if row["metric"] == name]
+
+
+def uploaded_bytes(node: Machine) -> float:
+    """Return the bytes that a node has received on the data connections of mounts."""
+    wanted = ("dwfs_data_connection_bytes_total", {"peer": "mount", "direction": "received"})
+    rows = node.request("metrics show")["series"]
+    return sum(float(row["value"]) for row in rows if (row["metric"], row["labels"]) == wanted)

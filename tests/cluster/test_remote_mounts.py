@@ -34,7 +34,7 @@ from tests.cluster.load import Writer, check_history
 from tests.cluster.machines import Cluster, Machine, timed
 from tests.cluster.networks import Networks, can_make_networks
 from tests.cluster.own_clock import set_clock
-from tests.cluster.remote_mounts import Mount, Remote, add_user, mount
+from tests.cluster.remote_mounts import Mount, Remote, add_user, mount, uploaded_bytes
 from tests.harness.ports import free_port
 from tests.harness.sizes import LONG
 from tests.harness.time_limits import time_limit
@@ -89,6 +89,7 @@ def test_a_remote_mount_shares_the_volume(node: Machine, mount: Mount) -> None:
     values = {row["metric"]: row["value"] for row in node.request("metrics show")["series"]}
     assert values["dwfs_remote_mounts"] == 1
     assert values["dwfs_users"] >= 1
+    wait_until(lambda: uploaded_bytes(node) >= len(content), "the data was not uploaded")
     assert token not in remote.log + node.log + Path(f"/proc/{remote.pid}/cmdline").read_text()
     dwfs("umount", remote.path)
     assert not node.request("status")["mounts"]

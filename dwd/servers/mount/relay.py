@@ -2,12 +2,14 @@
 
 from contextlib import suppress
 
-from dwd.codec.frame import encode_header
+from dwd.codec.frame import FrameReader, encode_header
 from dwd.model.cluster_version import PARTITIONS
-from dwd.model.errors import DwError
+from dwd.model.errors import BadRequest, DwError
+from dwd.ports import ByteStream
 from dwd.servers.mount.handler import Handler
 from dwd.servers.mount.inflight import Incoming
-from dwd.system.net.relay import relay
+from dwd.servers.mount.uploads import Uploads
+from dwd.system.net.relay import Forward, relay
 from dwd.wire import messages as wire
 
 
@@ -25,7 +27,7 @@ class RelayHandler(Handler):
         self._authorizer.enter(incoming.request.label, max(PARTITIONS, self._state.version))
         self._admitted = (incoming.correlation, incoming.request)
 
-    async def run(self) -> None:
+    async def run(self, uploads: Uploads | None) -> None:
         """Relay the rest of the connection, unless the greeting has been refused."""
         if self._admitted is None:
             return
@@ -45,4 +47,26 @@ class RelayHandler(Handler):
         replica.put(*(encode_header(correlation, len(body), 0) + body for body in map(wire.encode_message, ahead)))
         with suppress(OSError):  # the relay then ends at once
             replica.flush()
-        await relay(responder.channel, replica, until_failed)
+        forward = None if uploads is None else _with_uploads(responder.channel, replica, uploads)
+        await relay(responder.channel, replica, until_failed, forward)
+
+
+def _with_uploads(mount: ByteStream, replica: ByteStream, uploads: Uploads) -> Forward:
+    """Forward whole requests, each with the payload that this node has received for it."""
+    reader = FrameReader()
+
+    async def forward() -> bool:
+        count = await mount.receive_into(reader.space())
+        try:
+            frames = reader.received(count)
+        except BadRequest:
+            return False
+        for frame in frames:
+            await replica.drained()  # until then the upload counts against its limit
+            whole = uploads.attach(frame)
+            head = encode_header(whole.correlation, len(whole.body), whole.payload_length) + whole.body
+            replica.put(head, memoryview(whole.payload)[: whole.payload_length])
+            replica.flush()
+        return count > 0
+
+    return forward

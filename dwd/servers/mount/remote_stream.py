@@ -8,6 +8,7 @@ import trio
 
 from dwd.codec.buffer_pool import Buffer
 from dwd.ports import ByteStream
+from dwd.servers.mount.uploads import Uploads
 from dwd.wire.remote_mount import CHUNK
 
 
@@ -23,6 +24,7 @@ class RemoteStream:
 
     secured: SecuredStream
     _on_start: Callable[[], None] = lambda: None  # a client that only compares nodes sends nothing
+    uploads: Uploads | None = None
     _has_started: bool = False
     _queued: list[Buffer] = attrs.Factory(list)
     _queued_bytes: int = 0

@@ -64,6 +64,7 @@ class MountConnection:
             origin, self._channel, stream.secured.on_drained = origin or Origin(), stream, self._drained
         else:
             origin, self._channel = Origin(pid=services.pid_of(stream)), Channel(stream, self._drained)
+        self._uploads = stream.uploads if isinstance(stream, RemoteStream) else None
         self._services = services
         self._slot = slot  # held from Hello until close, so a mount is never evicted
         self._responder = Responder(self._channel, services)
@@ -87,7 +88,7 @@ class MountConnection:
                 await self._read_frames()
                 has_hung_up = self._authorizer.relayed_for is None  # otherwise only the relaying node may have failed
                 if isinstance(self._handler, RelayHandler):
-                    await self._handler.run()
+                    await self._handler.run(self._uploads)
                 nursery.cancel_scope.cancel()
         finally:
             self._responder.nursery = None
@@ -174,7 +175,7 @@ class MountConnection:
     def _handle_frame(self, frame: Frame) -> bool:
         """Handle or hold a request. Return False to stop reading frames."""
         try:
-            incoming = Incoming(frame)
+            incoming = Incoming(frame if self._uploads is None else self._uploads.attach(frame))
         except BadRequest:
             return False
         if isinstance(incoming.request, _GREETINGS):

@@ -1,7 +1,8 @@
 """The server of data connections: native mutual TLS, with one thread and one request at a time for each.
 
 The event loop admits a client by its certificate, and closes the connection once that is no longer acceptable. All
-bytes move in the connection's thread. Only a node may send brick requests, after a hello.
+bytes move in the connection's thread. Only a node may send brick requests, after a hello, and only a client-only mount
+may send uploads.
 
 Handshakes are limited, and a new one replaces the oldest. Connections are limited for each peer, for all nodes, and
 separately for all mounts. At a limit, a new connection replaces an idle one or is closed.
@@ -140,9 +141,11 @@ class DataServer:
                 client.bricks.report_hung_disk()
             while True:
                 header = connection.receive(HEADER_BYTES, math.inf)
-                if not client.peer.is_node:
+                if client.peer.access_key is not None:
+                    self._services.mounts().receive_upload(client.peer.access_key, connection, header)
+                elif not client.peer.is_node:
                     raise NotTrusted("only a node may send this request")
-                if client.bricks is None:
+                elif client.bricks is None:
                     self._greet(client, header)
                 elif not client.bricks.serve(header):
                     return

@@ -6,9 +6,11 @@ keeps a valid one from moving to another node.
 """
 
 import logging
+import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from time import monotonic
 from typing import Final
 
 import attrs
@@ -16,6 +18,7 @@ import trio
 
 from dwd.cluster.users import Users
 from dwd.codec.access_token import access_key_of
+from dwd.codec.frame import decode_header
 from dwd.model.errors import (
     BadRequest,
     DwError,
@@ -27,14 +30,17 @@ from dwd.model.errors import (
     Unreachable,
 )
 from dwd.model.identity import Identity, Role
-from dwd.model.limits import CONNECTIONS_MAX
+from dwd.model.limits import CONNECTIONS_MAX, FRAME_PAYLOAD_BYTES_MAX
 from dwd.monitoring.rejections import Rejections
 from dwd.security.audit.logins import LoginMonitor, principal_of
 from dwd.servers.mount.remote_stream import RemoteStream
 from dwd.servers.mount.rpc import MountConnection
 from dwd.servers.mount.services import MountServices, Origin
+from dwd.servers.mount.uploads import Uploads
 from dwd.servers.peer.frames import PeerFrames
 from dwd.servers.peer.ports import PeerStream
+from dwd.system.native._native import Connection
+from dwd.system.native.frames import send_frame
 from dwd.system.net.connection_slots import ConnectionSlots
 from dwd.wire.admin.users import CredentialRequest
 from dwd.wire.metrics_node import Boundary, Rejection
@@ -42,6 +48,7 @@ from dwd.wire.remote_mount import (
     HEARTBEAT_S,
     MESSAGE_BYTES_MAX,
     REMOTE_PROTOCOL,
+    UPLOAD_KEY_BYTES,
     Attach,
     Attached,
     Challenge,
@@ -62,6 +69,7 @@ _log = logging.getLogger("dwd.gateways")
 _MOUNTING_ROLES: Final = frozenset({Role.MOUNT, Role.ADMIN})
 _CHECK_INTERVAL_S: Final = 1.0
 _CHECK_S_MAX: Final = 4.0  # outlasts an election
+_UPLOAD_S_MAX: Final = 30.0
 _REJECTIONS: Final = {
     BadRequest.code: Rejection.MALFORMED,
     NotPermitted.code: Rejection.NOT_PERMITTED,
@@ -80,6 +88,7 @@ class RemoteMountServer:
     _issue: Callable[[str, bytes], Enrolled]  # takes an access key and a CSR
     _logins: LoginMonitor
     _slots: ConnectionSlots = attrs.field(factory=lambda: ConnectionSlots(CONNECTIONS_MAX))
+    _uploads: dict[tuple[str | None, bytes], Uploads] = attrs.Factory(dict)  # by access key and upload key
 
     @property
     def connected(self) -> int:
@@ -142,7 +151,17 @@ class RemoteMountServer:
             return _check_role((await self._users.lookup(CredentialRequest(access_key=access_key))).identity)
         raise Unreachable("this node cannot reach its cluster's leader; see `dwd node ls`")
 
-    async def serve(self, frames: PeerFrames, user: Identity) -> None:
+    def receive_upload(self, access_key: str, connection: Connection, header: bytes) -> None:
+        """Serve the frame with this header, in the thread of a data connection. Raises DwError, OSError."""
+        deadline = monotonic() + _UPLOAD_S_MAX
+        correlation, key_length, length = decode_header(header, UPLOAD_KEY_BYTES, FRAME_PAYLOAD_BYTES_MAX)
+        uploads = self._uploads.get((access_key, connection.receive(key_length, deadline)))
+        if uploads is None:
+            raise NotPermitted("the upload names no mount connection of its credential")
+        uploads.receive(correlation, length, lambda space: connection.receive_into(space, deadline))
+        send_frame(connection, correlation, b"", (), deadline)
+
+    async def serve(self, frames: PeerFrames, user: Identity, *, takes_uploads: bool = False) -> None:
         """Serve an admitted mount until either side closes the connection or the credential check fails."""
         stored, scope = self._users.owner_of(frames.stream.access_key or ""), trio.CancelScope()
         if stored is None:  # revoked a moment ago
@@ -162,16 +181,20 @@ class RemoteMountServer:
 
         log_start = partial(_log.info, "user %s has connected a mount from %s", user.name, secured.remote)
         stream = RemoteStream(secured, log_start)
+        upload_key = secrets.token_bytes(UPLOAD_KEY_BYTES) if takes_uploads else b""
+        if upload_key:
+            stream.uploads = self._uploads[secured.access_key, upload_key] = Uploads()
         origin = Origin(user=user, scope=stored.scope or None, address=secured.remote.partition(" port ")[0])
         try:
             with scope:
-                send_reply(frames, Attached(self.connected))
+                send_reply(frames, Attached(self.connected, upload_key))
                 await serve_while(
                     stream,
                     MountConnection(stream, self._services, slot, origin).run,
                     check,
                 )
         finally:
+            self._uploads.pop((secured.access_key, upload_key), None)
             slot.leave()
 
 

@@ -185,7 +185,7 @@ class PeerGateway:
         if hello is None:
             return
         if isinstance(hello, Identity):
-            await self._services.mounts().serve(frames, hello)
+            await self._services.mounts().serve(frames, hello, takes_uploads=True)
             return
         match hello.purpose:
             case Purpose.RAFT:

@@ -25,6 +25,7 @@ from dwd.model.trace import SpanScope
 from dwd.ports import Brick
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.consensus.leader_term import still_holds
+from dwd.system.runtime.cores import scaled
 from dwd.system.runtime.delays import DELAYS
 from dwd.system.runtime.pausable_timeout import allowing
 from dwd.system.runtime.stall_limiter import StallLimiter
@@ -34,7 +35,7 @@ ShardLocation: TypeAlias = tuple[Brick, SegmentId, ShardIndex]
 
 _ABANDON_S_MAX: Final = 5.0  # timeout for removing unreferenced shards; leftovers are swept soon
 _REPLY_TIMEOUT_S: Final = 60.0  # per shard; without it a hung disk would block scrub, healing or GC forever
-_CALLS_MAX: Final = 32  # concurrent awaited calls; further calls queue. Four 4+2 segments already need 24.
+_CALLS_MAX: Final = 32  # awaited calls on up to four cores; further calls queue. Four 4+2 segments need 24.
 _BRICK_CALLS_MAX: Final = 16  # likewise for one disk, including the calls that have stalled
 _STALL_S: Final = 0.5  # after this, a call counts only for its own disk, so that hung disks do not block the others
 _UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # for abandonable threads; none is started on a late brick
@@ -180,9 +181,11 @@ class BrickCalls:
 
     def __init__(self, bricks: Bricks, *, owns: Callable[[SegmentId], bool]) -> None:
         self._bricks = bricks
-        self._calls = StallLimiter(_CALLS_MAX, _STALL_S)
-        self._brick_calls = defaultdict[BrickId, trio.CapacityLimiter](lambda: trio.CapacityLimiter(_BRICK_CALLS_MAX))
-        self._computations = trio.CapacityLimiter(_CALLS_MAX)
+        self._calls = StallLimiter(scaled(_CALLS_MAX), _STALL_S)
+        self._brick_calls = defaultdict[BrickId, trio.CapacityLimiter](
+            lambda: trio.CapacityLimiter(scaled(_BRICK_CALLS_MAX, 2))
+        )
+        self._computations = trio.CapacityLimiter(scaled(_CALLS_MAX))
         self._bucket_calls = trio.CapacityLimiter(_CALLS_MAX)  # separate, so that an outage does not block the disks
         self.owns: Final = owns  # false if another group may refer to the segment
         self.left_behind: Counter[BrickId] = Counter()  # unreferenced shards that may remain, per brick

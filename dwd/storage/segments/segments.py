@@ -112,6 +112,7 @@ class Segments:
             BrickFault: no brick accepts shards.
         """
         self.in_flight.add(segment)
+        self._writing.total_tokens = 2 * self._writer.fit_concurrency(self.protection)  # half are being encoded
         written = None
         try:
             async with self._writing:

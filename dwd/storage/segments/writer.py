@@ -30,8 +30,10 @@ from dwd.storage.bricks.calls import BrickCalls, ShardWrite
 from dwd.storage.bricks.conditions import Condition
 from dwd.storage.bricks.reprobe import RemoteBrickProber
 from dwd.storage.segments.counters import SegmentStatistics
+from dwd.system.runtime.cores import scaled
 from dwd.system.runtime.pausable_timeout import PausableTimeout, allowing
 
+_BRICK_WRITES: Final = SEGMENT_WRITES_MAX // 2  # the shards that keep one disk busy
 _TRIES_MAX: Final = 6  # each attempt uses fewer bricks
 _SHARD_WRITE_S_MAX: Final = 15.0  # after this timeout, unfinished shard writes are abandoned
 _STRAGGLER_WAIT_S_MIN: Final = 2.0  # minimum wait for the remaining shards once k are stored
@@ -100,7 +102,13 @@ class SegmentWriter:
         self._prober = RemoteBrickProber(bricks)
         # Segments written concurrently share flushes and so finish together. Admitting only half of them keeps encoded
         # segments ready so that the disks never idle (ADR 60). Time queued here does not count toward brick timeouts.
-        self._disk_limiter = trio.CapacityLimiter(SEGMENT_WRITES_MAX // 2)
+        self._disk_limiter = trio.CapacityLimiter(_BRICK_WRITES)
+
+    def fit_concurrency(self, usual: Protection) -> int:
+        """Write as many segments at once as keep every brick busy, if the cores allow it, and return that number."""
+        for_bricks = _BRICK_WRITES * len(self._bricks.online()) // usual.width
+        self._disk_limiter.total_tokens = count = min(max(_BRICK_WRITES, for_bricks), scaled(_BRICK_WRITES, 4))
+        return count
 
     async def write(
         self,

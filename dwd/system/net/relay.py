@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -12,13 +12,18 @@ from dwd.ports import ByteStream
 _CHUNK_BYTES: Final = 256 * KIB
 _LINGER_S: Final = 10.0
 
+Forward: TypeAlias = Callable[[], Awaitable[bool]]  # queues some input at the target; False at the end of the input
+
 
 async def relay(
-    served: ByteStream, other: ByteStream, until: Callable[[], Awaitable[None]] = trio.sleep_forever
+    served: ByteStream,
+    other: ByteStream,
+    until: Callable[[], Awaitable[None]] = trio.sleep_forever,
+    forward: Forward | None = None,
 ) -> None:
     """Copy in both directions until either side closes or `until` returns, then close `other`.
 
-    The caller runs and closes `served`.
+    The caller runs and closes `served`. `forward` replaces the plain copying of what `served` receives.
     """
 
     async def watch() -> None:
@@ -27,18 +32,27 @@ async def relay(
 
     with closing(other):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_copy, served, other, nursery.cancel_scope)
-            nursery.start_soon(_copy, other, served, nursery.cancel_scope)
+            nursery.start_soon(_copy, forward or _unchanged(served, other), other, nursery.cancel_scope)
+            nursery.start_soon(_copy, _unchanged(other, served), served, nursery.cancel_scope)
             nursery.start_soon(watch)
             await other.run()
             nursery.cancel_scope.cancel()
 
 
-async def _copy(source: ByteStream, target: ByteStream, scope: trio.CancelScope) -> None:
+def _unchanged(source: ByteStream, target: ByteStream) -> Forward:
     space = memoryview(bytearray(_CHUNK_BYTES))
+
+    async def forward() -> bool:
+        count = await source.receive_into(space)
+        target.put(bytes(space[:count]))
+        return count > 0
+
+    return forward
+
+
+async def _copy(forward: Forward, target: ByteStream, scope: trio.CancelScope) -> None:
     with suppress(OSError, trio.ClosedResourceError):
-        while count := await source.receive_into(space):
-            target.put(bytes(space[:count]))
+        while await forward():
             target.flush()
             await target.drained()
         with trio.move_on_after(_LINGER_S):

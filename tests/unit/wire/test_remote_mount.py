@@ -19,10 +19,11 @@ def test_messages_match_the_golden_file():
     assert tuple(map(wire.decode_remote_reply, stored[len(REQUESTS) :])) == REPLIES
 
 
-def test_an_older_mount_ignores_the_number_of_mounts():
+def test_an_older_mount_ignores_the_new_fields():
     class Attached(msgspec.Struct, array_like=True, tag=212):
         pass
 
-    body = wire.encode_remote(wire.Attached(mounts=3))
-    assert body.hex() == "92ccd403"
+    body = wire.encode_remote(wire.Attached(mounts=3, upload_key=b"k"))
+    assert body.hex() == "93ccd403c4016b"
+    assert wire.decode_remote_reply(bytes.fromhex("92ccd403")) == wire.Attached(mounts=3)
     assert msgspec.msgpack.decode(body, type=Attached) == Attached()
