@@ -2,7 +2,8 @@
 
 Each decoder gets an equal share of the time. An outcome is the type of the value or the first words of the error. The
 shortest input for each outcome is kept in tests/properties/corpus, a few per decoder, and is mutated in turn. The exit
-status is 1 if a decoder misbehaved, and the input that caused it is kept too.
+status is 1 if a decoder misbehaved, and the input that caused it is kept too. With --native, libFuzzer runs the C
+parsers instead, and an input that fails is kept in tests/native/fuzzing/crashes.
 """
 
 import argparse
@@ -14,6 +15,7 @@ from typing import Final
 
 import attrs
 
+from tests.native.fuzzing.campaign import fuzz_native
 from tests.properties.decoder import Decoder
 from tests.properties.decoders import DECODERS
 from tests.properties.mangling import mangled
@@ -111,8 +113,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--minutes", type=float, required=True, metavar="M", help="total running time")
     parser.add_argument("--only", default="", metavar="TEXT", help="decoders with this in their name")
     parser.add_argument("--seed", type=int, default=None, metavar="N", help="random seed; a new one by default")
+    parser.add_argument("--native", action="store_true", help="fuzz the C parsers; needs clang")
     options = parser.parse_args(arguments)
     seed = SystemRandom().randrange(1 << 32) if options.seed is None else options.seed
+    if options.native:
+        return fuzz_native(options.minutes, options.only, seed)
     rows = [Row(decoder) for decoder in DECODERS if options.only in decoder.name]
     if not rows:
         parser.error(f"no decoder has {options.only!r} in its name")
