@@ -39,9 +39,10 @@ class OnAnotherNode:
 class ShardFiles(ABC):
     """A brick whose shards are files on this host."""
 
+    @property
     @abstractmethod
-    def shard_path(self, segment: SegmentId, index: ShardIndex) -> str:
-        """Return the path of a shard, which may not exist."""
+    def shards_directory(self) -> str:
+        """The directory to which the names of dwd.codec.stored_names are relative."""
 
 
 class Brick(Protocol):

@@ -150,7 +150,14 @@ def build(mountpoint: Path, volume: VolumeOptions, options: MountOptions, term: 
     LockOperations(engine.locks).register(shim)
     AllocationOperations(engine.allocation, engine.auditor).register(shim)
     snapshot_operations.register(shim)
-    reporter = Reporter(client, engine.dirty, operations.traffic, engine.lost_and_found, journal=engine.local_journal)
+    reporter = Reporter(
+        client,
+        engine.dirty,
+        operations.traffic,
+        engine.lost_and_found,
+        journal=engine.local_journal,
+        ranges=engine.native.ranges,
+    )
     interrupter = _interrupter(client, waits, engine.handles)
     diagnostics = DiagnosticsServer(
         os.fsencode(volume.data), client, engine.names, engine.coherence, reporter, interrupter, lambda: engine.root
@@ -312,9 +319,6 @@ async def _connect(
     components.snapshots.nursery = components.current.nursery = nursery
     nursery.start_soon(components.engine.sync.run)
     nursery.start_soon(components.engine.auditor.run)
-    if options.snapshot is None:
-        components.engine.direct.has_local_bricks = volume.remote is None
-        nursery.start_soon(components.engine.direct.run)
     nursery.start_soon(components.interrupter.run)
     nursery.start_soon(components.recorder.run)
     nursery.start_soon(components.reporter.run)

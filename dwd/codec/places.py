@@ -77,6 +77,11 @@ def encode_place(length: int, sources: Sequence[Source], frames: Frames | None =
     return b"".join(parts)
 
 
+def place_length(place: bytes) -> int:
+    """Return the number of bytes that a place supplies."""
+    return int.from_bytes(place[:4], "little")
+
+
 def seal_ticket(cipher: "AESGCM", nonce: bytes, holder: bytes, deadline: float, place: bytes) -> bytes:
     """Return a ticket. The nonce is random, and the deadline is on the monotonic clock of the cipher's node."""
     return nonce + cipher.encrypt(nonce, _DEADLINE.pack(int(deadline * 1000)) + place, holder)

@@ -88,12 +88,17 @@ class FrameCodec:
                 _open(cipher, first + index, frame, target)
         return out[frames.wanted]
 
+    def segment_key(self, transform: Transform | None) -> bytes:
+        """Return the key of a segment, which is empty unless it is encrypted. Raises DecryptionFailed."""
+        return self._volume_key().derive(_PURPOSE, transform.salt) if transform and transform.salt else b""
+
     def _cipher(self, salt: bytes) -> "AESGCM | None":
-        if not salt:
-            return None
+        return self._volume_key().cipher(_PURPOSE, salt) if salt else None
+
+    def _volume_key(self) -> SecretKey:
         if self.key is None:
             raise DecryptionFailed("the segment is encrypted, but the volume has no key")
-        return self.key.cipher(_PURPOSE, salt)
+        return self.key
 
 
 class FrameRange:

@@ -31,10 +31,11 @@ from dwd.servers.peer.calls import CallServices
 from dwd.servers.peer.clones import CloneGuard
 from dwd.servers.peer.groups import serve_control
 from dwd.servers.peer.ports import PeerStream
+from dwd.servers.peer.reads import TicketServer
 from dwd.servers.peer.server import PeerGateway, PeerServices
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import BrickRecord, RegionRecord
-from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, RemoteBrick, open_remote_brick
+from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, RemoteBrick, ask_ticket_key, open_remote_brick
 from dwd.storage.maintenance.damage_reports import Shard
 from dwd.storage.metadata.forwarding import PeerForwarder, log_forwarded
 from dwd.storage.metadata.routing import Router
@@ -50,6 +51,7 @@ from dwd.system.pki.certificates import split_bundle
 from dwd.system.pki.cluster_dir import ClusterDirectory
 from dwd.system.runtime.background import Attempt, run_loop, run_periodic
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
+from dwd.wire.brick_messages import TicketKey
 from dwd.wire.messages import DataCertificate
 from dwd.wire.metric import Reading
 from dwd.wire.peer_messages import Purpose, Renewed, RenewExpired, RenewRequest
@@ -97,6 +99,7 @@ class PeerStack:
         self._peer_calls = peer_calls
         self._credentials = cluster_dir.credentials(run=secrets.token_bytes(_RUN_BYTES), histories=local.forks)
         self._node = self._credentials.node
+        self._tickets = TicketServer(self._credentials, bytes(cluster_dir.path.parent), local.shard_directories)
         self.clones: Final = CloneGuard(self._credentials.run, self._run_at_address)
         self._issuer = cluster_dir.issuer(volume, clock)
         self._addresses = cluster_dir.addresses()
@@ -283,7 +286,7 @@ class PeerStack:
                 prepare_version=local.prepare_version,
                 metadata_free=local.metadata_free,
             ),
-            bricks=BrickServer(self._volume, local.find_brick, local.tracing),
+            bricks=BrickServer(self._volume, local.find_brick, local.tracing, self._tickets.ticket_key),
             version=lambda: local.state.version,
             mounts=local.mount_server,
             renew=self._renew_expired,
@@ -292,6 +295,7 @@ class PeerStack:
             groups=self._serve_for_group,
             histories=local.forks,
             credentials=self._credentials,
+            tickets=self._tickets,
         )
 
     @property
@@ -458,11 +462,16 @@ class PeerStack:
 
     def open_brick(self, record: BrickRecord) -> Brick:
         """Open a brick on another node. Blocks. Raises BrickFault or a Refusal."""
-        return open_remote_brick(self._pool_of(record), record.id, record.uuid)
+        return open_remote_brick(self._pool_of(record.node), record.id, record.uuid)
+
+    def ticket_key(self, node: NodeId) -> TicketKey:
+        """Return the ticket key of a node's daemon. Blocks. Raises DwError."""
+        is_own = node == self._node and self._group == ROOT_GROUP
+        return self._tickets.ticket_key() if is_own else ask_ticket_key(self._pool_of(node))
 
     def presume_brick(self, record: BrickRecord) -> Brick:
         """Return a brick on another node without contacting it."""
-        return RemoteBrick(self._pool_of(record), record.id, record.uuid)
+        return RemoteBrick(self._pool_of(record.node), record.id, record.uuid)
 
     @property
     def node_count(self) -> int:
@@ -475,11 +484,11 @@ class PeerStack:
         for pool in () if nodes is None else tuple(self._brick_pools.values()):
             pool.close()
 
-    def _pool_of(self, record: BrickRecord) -> BrickConnectionPool:
-        pool = self._brick_pools.get(record.node)
+    def _pool_of(self, node: NodeId) -> BrickConnectionPool:
+        pool = self._brick_pools.get(node)
         if pool is None:
-            created = BrickConnectionPool(self._credentials, record.node, partial(self._address_of, record.node))
-            pool = self._brick_pools.setdefault(record.node, created)
+            created = BrickConnectionPool(self._credentials, node, partial(self._address_of, node))
+            pool = self._brick_pools.setdefault(node, created)
         return pool
 
     def _address_of(self, node: NodeId) -> str | None:

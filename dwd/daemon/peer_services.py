@@ -32,6 +32,7 @@ class LocalServices:
     orphans: OrphanTracker
     damage: DamageReports
     find_brick: Callable[[BrickId], Brick | None]  # local bricks only
+    shard_directories: Callable[[], dict[BrickId, bytes]]  # likewise; any thread may call it
     join: Callable[[JoinRequest], Awaitable[JoinAccepted]]
     join_region: Callable[[JoinRegion], Awaitable[RegionAccepted]]
     region_services: RegionServices

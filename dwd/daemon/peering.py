@@ -27,6 +27,7 @@ from dwd.storage.consensus.consensus import Consensus
 from dwd.system.runtime.stall_timeout import STALLED_S
 from dwd.wire import health
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
+from dwd.wire.brick_messages import TicketKey
 from dwd.wire.group_messages import GroupSettings
 from dwd.wire.health import HealthCode, Symptom
 from dwd.wire.messages import DataCertificate
@@ -221,6 +222,12 @@ class Peering:
     def data_certificate(self) -> DataCertificate:
         """Issue a certificate to a mount or gateway on this host. It is empty if this node is standalone."""
         return DataCertificate() if self._stack is None else self._stack.data_certificate()
+
+    def ticket_key(self, node: NodeId) -> TicketKey:
+        """Return the ticket key of a node. Blocks. Raises DwError."""
+        if self._stack is None:
+            raise Unreachable(f"node {node} has no data connections")
+        return self._stack.ticket_key(node)
 
     def readings(self) -> Iterable[Reading]:
         """Return the metrics of data connections."""

@@ -27,7 +27,6 @@ RESTORED_REALMS: Final = 7  # a dissolved active-active realm is copied when it 
 TREE_PREFETCH: Final = 7  # ReadTree and ReadNeighbors
 COMBINED_CHANGES: Final = 7  # MakeNodes
 SHARED_DIRECTORIES: Final = 7  # ShareDirectory, ReserveName and GetAccess
-DIRECT_READS: Final = 7  # MapShards
 MANY_HOSTS: Final = 7  # sessions that survive a takeover
 SCOPED_TOKENS: Final = 7  # OpenScopedSession and Confine
 LARGE_CLUSTERS: Final = 7  # more than 64 nodes, and fewer heartbeats to idle learners
@@ -45,6 +44,7 @@ TRASH_RECOUNTS: Final = 8  # RecountTrash
 TERM_MARKS: Final = 8  # each leader logs a random id, by which old copies of a cluster or region are recognized
 LOCAL_JOURNALS: Final = 8  # MarkJournal, MarkedBatch, ClaimJournal and GetJournalKey
 DATA_CERTIFICATES: Final = 8  # GetDataCertificate
+MAPPED_READS: Final = 8  # MapReads, ReportReads and AskTicketKey
 NEWEST: Final = 8
 
 # What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.

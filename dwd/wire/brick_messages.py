@@ -5,7 +5,7 @@ reply carries the XXH3-64 of the data that was verified on disk. Each request na
 it cannot run on a different brick that took over the id. Any request may get a PeerFailed reply.
 """
 
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 import msgspec
 
@@ -118,7 +118,13 @@ class RestoreShard(msgspec.Struct, frozen=True, array_like=True, tag=11):
     digest: bytes
 
 
-BrickRequest: TypeAlias = (
+class AskTicketKey(msgspec.Struct, frozen=True, array_like=True, tag=13):
+    """Get what is needed to issue tickets for the node. Reply: TicketKey. Requires cluster version 8."""
+
+    brick: ClassVar[BrickId] = BrickId(0)  # none, so that no disk delays it
+
+
+ShardRequest: TypeAlias = (
     ProbeBrick
     | WriteShard
     | ReadShard
@@ -131,6 +137,7 @@ BrickRequest: TypeAlias = (
     | ListQuarantined
     | RestoreShard
 )
+BrickRequest: TypeAlias = ShardRequest | AskTicketKey
 
 
 class ShardBytes(msgspec.Struct, frozen=True, array_like=True, tag=64):
@@ -161,7 +168,16 @@ class ShardRestored(msgspec.Struct, frozen=True, array_like=True, tag=67):
     is_back: bool
 
 
-BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | BrickSpaceReply | ShardRestored
+class TicketKey(msgspec.Struct, frozen=True, array_like=True, tag=68):
+    """A node's current ticket key, its monotonic clock, and the directories that a place may name."""
+
+    key: bytes
+    clock: float
+    data_directory: bytes
+    shard_directories: dict[BrickId, bytes]
+
+
+BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | BrickSpaceReply | ShardRestored | TicketKey
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _request_decoder: Final[msgspec.msgpack.Decoder[BrickRequest]] = msgspec.msgpack.Decoder(BrickRequest)

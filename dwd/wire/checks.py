@@ -9,6 +9,7 @@ import math
 from itertools import pairwise
 from typing import Final
 
+from dwd.codec.places import HOLDER_BYTES
 from dwd.model.errors import BadRequest, NamespaceRefusal
 from dwd.model.file_lock import END_OF_FILE, FileLock
 from dwd.model.limits import (
@@ -20,6 +21,7 @@ from dwd.model.limits import (
     LABEL_CHARACTERS_MAX,
     LEASE_IDS_MAX,
     LEASE_INODES_MAX,
+    MAP_BYTES_MAX,
     NAME_BYTES_MAX,
     READ_BYTES_MAX,
     REQUEST_FIELD_BYTES_MAX,
@@ -81,6 +83,7 @@ from dwd.wire.messages import (
     ListSnapshots,
     ListXattrs,
     Lookup,
+    MapReads,
     MapShards,
     MarkedBatch,
     Measured,
@@ -92,6 +95,7 @@ from dwd.wire.messages import (
     ReadHashes,
     ReadNeighbors,
     ReadTree,
+    ReportReads,
     ReportWriters,
     Request,
     SetFence,
@@ -155,6 +159,13 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)
             _within("length", request.length, 0, READ_BYTES_MAX)
+        case MapReads():
+            _within("inode", request.number, 0, _NUMBER_MAX)
+            _within("offset", request.offset, 0, FILE_BYTES_MAX)
+            _within("length", request.length, 1, MAP_BYTES_MAX)
+            _within("bytes of the holder:", len(request.holder), 0, HOLDER_BYTES)
+        case ReportReads():
+            _within("bytes:", request.bytes_read, 0, _REPORTED_BYTES_MAX)
         case MapShards():
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, FILE_BYTES_MAX)
@@ -242,6 +253,8 @@ def _check_measured(request: Measured) -> None:
         counters.disk_errors,
         counters.warmed_bytes,
         counters.worker_restarts,
+        counters.native_reads,
+        counters.returned_reads,
         *journal,
     ):
         _within("count", number, 0, _NUMBER_MAX)

@@ -350,6 +350,10 @@ MOUNT_RESTARTED: Final = _code(
     "Programs that were writing may have got EIO. The mount's log has the cause; for signal 9, check the kernel's log "
     "for a lack of memory.",
 )  # fmt: skip
+READS_RELAYED: Final = _code(
+    "READS_RELAYED", Severity.INFO, "a mount cannot reach a node, so its own node relays that node's data",
+    "For faster reads, let the mount's host connect to the address of every node that `dwd node ls` shows.",
+)  # fmt: skip
 JOURNAL_UNAVAILABLE: Final = _code(
     "JOURNAL_UNAVAILABLE", Severity.WARNING, "a mount cannot write its local journal",
     "Its changes and closes wait for the daemon, which is slower. The mount's log gives the cause. Free space on its "
@@ -533,6 +537,7 @@ CODES: Final = MappingProxyType(
             *(CREDENTIAL_EXPIRING, DATABASE_UNAVAILABLE, OWNER_NOT_LISTENING, STANDBY_UNAVAILABLE, CHANGES_UNAPPLIED),
             *(JOURNAL_UNAVAILABLE, JOURNAL_PENDING),
             MOUNT_RESTARTED,
+            READS_RELAYED,
             *(SLO_FAST_BURN, SLO_SLOW_BURN, SLO_BUDGET_EXHAUSTED, SLO_BUDGET_LOW, SLO_HISTORY_FAILING),
             ACCESS_DENIED,
             TASK_FAILING,

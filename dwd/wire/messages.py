@@ -152,11 +152,28 @@ class ReadNeighbors(msgspec.Struct, frozen=True, array_like=True, tag=96):
 
 
 class MapShards(msgspec.Struct, frozen=True, array_like=True, tag=98):
-    """Locate SHARD_MAP_BYTES of a file on this node's bricks. Reply: ShardMap. Requires version 7."""
+    """The form of MapReads in release 0.3. Reply: an empty ShardMap, after which the mount sends Read."""
 
     number: InodeNumber
     offset: int
     bytes_read: int = 0  # from any shard files, since the mount's last such request
+
+
+class MapReads(msgspec.Struct, frozen=True, array_like=True, tag=140):
+    """Return the places from which native threads can read a range of a file. Reply: ReadMap. Requires version 8."""
+
+    number: InodeNumber
+    offset: int
+    length: int
+    holder: bytes  # the SHA-256 of the certificate that will present the tickets; empty for no tickets
+    reads_files: bool  # the sender can open the shard files of its own host
+
+
+class ReportReads(msgspec.Struct, frozen=True, array_like=True, tag=141):
+    """Count bytes that were read by maps, so that repairs give way. Reply: Acknowledged. Requires version 8."""
+
+    partition: int  # selects the group
+    bytes_read: int
 
 
 class ReadHashes(msgspec.Struct, frozen=True, array_like=True, tag=19):
@@ -527,6 +544,8 @@ Request: TypeAlias = (
     | ReadNeighbors
     | GetAccess
     | MapShards
+    | MapReads
+    | ReportReads
     | Locate
     | ReadLocated
     | OpenReader
@@ -620,6 +639,15 @@ class ShardPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     k: int
     index: int
+
+
+class ReadMap(msgspec.Struct, frozen=True, array_like=True, tag=142):
+    """The places (dwd.codec.places) of parts of a range, each with its offset, for one version of the file."""
+
+    content: int
+    size: int
+    places: tuple[tuple[int, bytes], ...]
+    valid_s: float
 
 
 class ShardMap(msgspec.Struct, frozen=True, array_like=True, tag=56):
@@ -837,6 +865,7 @@ Reply: TypeAlias = (
     | Tree
     | Neighbors
     | ShardMap
+    | ReadMap
     | Located
     | Fingerprints
     | Accessed

@@ -45,6 +45,10 @@ MOUNT_ERRORS: Final = counter("dwfs_mount_operation_errors_total", "FUSE request
 MOUNT_TASK_FAILURES: Final = counter(
     "dwfs_mount_task_failures_total", "Failed attempts of the mount's background tasks. Its log names them.", _MOUNT
 )
+MOUNT_NATIVE_READS: Final = counter("dwfs_mount_native_reads_total", "Reads that native threads have answered.", _MOUNT)
+MOUNT_RETURNED_READS: Final = counter(
+    "dwfs_mount_returned_reads_total", "Native reads that failed or were slow, and were repeated in Python.", _MOUNT
+)
 MOUNT_RESTARTS: Final = counter(
     "dwfs_mount_worker_restarts_total", "Workers of the mount that have died and been replaced.", _MOUNT
 )
@@ -95,5 +99,7 @@ MOUNT_METRICS: Final = (
         MOUNT_JOURNAL_WAITS,
         MOUNT_REPLAYED,
         MOUNT_RESTARTS,
+        MOUNT_NATIVE_READS,
+        MOUNT_RETURNED_READS,
     ),
 )

@@ -102,7 +102,11 @@ SEGMENT_READ: Final = counter("dwfs_segment_read_bytes_total", "Bytes read from 
 LOCATED_READ: Final = counter(
     "dwfs_located_read_bytes_total", "Bytes that client-only mounts read here because this node has them."
 )
-DIRECT_READ: Final = counter("dwfs_direct_read_bytes_total", "Segment bytes that mounts read from bricks themselves.")
+DIRECT_READ: Final = counter("dwfs_direct_read_bytes_total", "Bytes that mounts and gateways have read by maps.")
+TICKET_READ: Final = counter("dwfs_ticket_read_bytes_total", "Bytes that this node has sent to the holders of tickets.")
+TICKETS_REFUSED: Final = counter(
+    "dwfs_tickets_refused_total", "Reads whose ticket had expired, was another holder's or did not cover the range."
+)
 SEGMENT_COMPUTED: Final = counter(
     "dwfs_segment_reconstructions_total", "Segment ranges reconstructed from other shards."
 )
@@ -499,6 +503,7 @@ NODE_METRICS: Final = (
     *(BRICK_SIZE, BRICK_FREE, BRICK_ONLINE, BRICK_FAULTS, BRICK_LATENCY, BRICKS, BRICKS_STANDING),
     *(BUCKET_REQUESTS, BUCKET_READ, BUCKET_WRITTEN, BUCKET_CACHE_HITS, BUCKET_CACHE_MISSES, BUCKET_CACHE_SIZE),
     *(SEGMENTS_WRITTEN, SEGMENT_WRITTEN, SHARDS_FAILED, SEGMENT_FALLBACKS, SEGMENT_READS, SEGMENT_READ, DIRECT_READ),
+    *(TICKET_READ, TICKETS_REFUSED),
     *(
         SEGMENT_COMPUTED,
         ENCODING_SECONDS,

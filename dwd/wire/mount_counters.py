@@ -41,3 +41,6 @@ class MountCounters(msgspec.Struct, frozen=True, array_like=True):
     journal_waits: int = 0
     replayed_records: int = 0
     unreplayed_journals: int = 0
+    native_reads: int = 0
+    returned_reads: int = 0  # that native threads gave back
+    has_unreachable_nodes: bool = False

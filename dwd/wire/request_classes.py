@@ -50,9 +50,9 @@ _TYPES: Final[dict[RequestClass, tuple[type, ...]]] = {
         wire.GetXattr, wire.ListXattrs, wire.ListSnapshots, wire.FindData, wire.FindOldData, wire.GetFingerprints,
         wire.MapShards, wire.Locate, wire.VolumeSpace, wire.GetQuota, wire.GetPartitionQuota, wire.GetPartitionMap,
         wire.GetLock, wire.CheckFences, wire.Access, wire.Measured, wire.Spans, wire.GetJournalKey,
-        wire.GetDataCertificate,
+        wire.GetDataCertificate, wire.ReportReads,
     ),
-    RequestClass.READ: (wire.Read, wire.ReadLocated, wire.ReadNeighbors),
+    RequestClass.READ: (wire.Read, wire.ReadLocated, wire.ReadNeighbors, wire.MapReads),
 }  # fmt: skip
 _CLASSES: Final = {kind: request_class for request_class, kinds in _TYPES.items() for kind in kinds}
 if _unknown := set(get_args(wire.Request)) - _CLASSES.keys():

@@ -10,6 +10,7 @@ class Coherence:
 
     def __init__(self, leases: Leases) -> None:
         self.leases = leases
+        self.watch = leases.watch
         self.exclusive = False
         self.version = BASELINE  # the cluster version
         self.has_trash = False
@@ -42,7 +43,9 @@ class Coherence:
         """Start a new period, exclusive or shared. Other mounts may have changed the volume before it."""
         self.exclusive = exclusive
         self._period += 1
+        self.watch.all_changed()
 
     def recall(self) -> None:
         """Give up exclusive access. From now on, only leased inodes are cached."""
         self.exclusive = False
+        self.watch.all_changed()

@@ -72,6 +72,10 @@ class DiskIndex:
             start = piece.end
         return pieces
 
+    def pieces(self, name: bytes) -> list[Piece]:
+        """Return all pieces of a chunk, by their start."""
+        return sorted(self._chunks.get(name, ()), key=attrgetter("start"))
+
     def allocate(self, name: bytes, start: int, length: int, nonce: bytes) -> Piece:
         """Reserve space for a piece that is smaller than the ring. The caller writes and then publishes it."""
         fits = self.head % self.capacity + occupied_bytes(length) <= self.capacity

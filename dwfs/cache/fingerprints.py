@@ -34,10 +34,6 @@ class Revision:
     changed: LogIndex
     connection: int  # a restored daemon may reuse a log index
     requests: int = 0  # for fingerprints
-    read_end: int = 0
-    run_bytes: int = 0  # read consecutively up to `read_end`
-    prefetched_at: int = -1  # the chunk whose read last started a prefetch
-    requested: int = -1  # the last chunk whose fingerprint was requested for a prefetch
 
 
 class FingerprintTable:

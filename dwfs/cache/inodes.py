@@ -14,6 +14,7 @@ import msgspec
 
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
+from dwfs.cache.change_watch import ChangeWatch
 
 INODES_MAX: Final = 65_536  # LRU eviction; about 30 MiB
 _EVICT_DIVISOR: Final = 16  # evict 1/16 at once: finding a dict's first key is slow after many deletions at the front
@@ -31,7 +32,8 @@ class CacheCounters(msgspec.Struct, frozen=True, gc=False):
 class InodeCache:
     """The cached inodes of a mount."""
 
-    def __init__(self, inodes_max: int = INODES_MAX) -> None:
+    def __init__(self, inodes_max: int = INODES_MAX, watch: ChangeWatch | None = None) -> None:
+        self._watch = watch or ChangeWatch()
         self._inodes: dict[InodeNumber, Inode] = {}
         self._inodes_max = inodes_max
         self._touched: dict[InodeNumber, int] = {}  # the last unacknowledged change of each inode
@@ -115,14 +117,22 @@ class InodeCache:
     def drop(self, number: InodeNumber) -> None:
         """Remove one inode from the cache."""
         self._inodes.pop(number, None)
+        self._watch.changed((number,))
 
     def clear(self) -> None:
         """Remove all inodes from the cache."""
         self._inodes.clear()
+        self._watch.all_changed()
 
     def _set(self, inode: Inode) -> None:
         self._inodes[inode.number] = inode
+        if (watched := self._watch.watched.get(inode.number)) is not None and not _has_same_data(inode, watched):
+            self._watch.on_change(inode.number)
         if len(self._inodes) > self._inodes_max:
             self.sheds += 1
             for number in list(islice(self._inodes, 1 + self._inodes_max // _EVICT_DIVISOR)):
-                del self._inodes[number]
+                self.drop(number)
+
+
+def _has_same_data(inode: Inode, stored: Inode) -> bool:
+    return inode.changed < SPECULATIVE and (inode.content, inode.size) == (stored.content, stored.size)

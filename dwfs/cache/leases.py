@@ -28,6 +28,7 @@ from dwd.statemachine.schema.commands import (
     SetXattr,
     Unlink,
 )
+from dwfs.cache.change_watch import ChangeWatch
 from dwfs.cache.lease_policy import LeasePolicy
 
 WRITE_IDLE_S: Final = 5.0  # an idle write lease is then returned, so that no mount waits for one that has finished
@@ -70,6 +71,7 @@ class Leases:
         self.clock = clock
         self.wake: Callable[[], None] = lambda: None  # called when a lease request or renewal is due
         self.policy = LeasePolicy()
+        self.watch: Final = ChangeWatch()
         self.pending_mutations = 0  # outstanding mutations
         self.wants_renewal = False
         self._held: dict[LeaseId, Lease] = {}  # oldest first
@@ -120,6 +122,10 @@ class Leases:
     def is_valid(self, number: InodeNumber) -> bool:
         """Return whether an inode is leased and the term has not ended."""
         return number in self._by_inode and self._is_in_term()
+
+    def valid_until(self, number: InodeNumber) -> float:
+        """Return when an inode's lease must have been renewed."""
+        return self._expires_at if self.is_valid(number) else -math.inf
 
     def valid_shared(self, directory: InodeNumber) -> Lease | None:
         """Return the shared lease on a directory if it is trusted, by the rule for read leases."""
@@ -272,6 +278,7 @@ class Leases:
         numbers = [number for number in covered if self._by_inode.get(number) is lease]
         for number in numbers:
             del self._by_inode[number]
+        self.watch.changed(numbers)
         return numbers
 
     def owe(self, lease: LeaseId) -> None:

@@ -26,14 +26,14 @@ class ReadAround:
         self._file_bytes_max = file_bytes_max
         self._misses: BoundedMap[InodeNumber, tuple[LogIndex, int]] = BoundedMap(_FILES_MAX)
 
-    def missed(self, number: InodeNumber, changed: LogIndex, size: int) -> bool:
-        """Count a small read miss; return True once per revision, when the file should be fetched."""
+    def missed(self, number: InodeNumber, changed: LogIndex, size: int, misses: int = 1) -> bool:
+        """Count small read misses; return True once per revision, when the file should be fetched."""
         if not FILE_BYTES_MIN < size <= self._file_bytes_max:
             return False
         revision, count = self._misses.get(number, (changed, 0))
-        count = count + 1 if revision == changed else 1
-        self._misses[number] = (changed, count)
-        return count == max(MISSES_LEAST, size // WINDOW_BYTES)
+        count = count if revision == changed else 0
+        self._misses[number] = (changed, count + misses)
+        return count < max(MISSES_LEAST, size // WINDOW_BYTES) <= count + misses
 
 
 def windows(size: int) -> Iterator[tuple[int, int]]:

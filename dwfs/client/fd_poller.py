@@ -71,6 +71,11 @@ class FdPoller:
         """Whether `Ready.daemon` may refer to any of several connections."""
         return len(self._daemons) > 1
 
+    @property
+    def daemons(self) -> tuple[int, ...]:
+        """The descriptors of the connections."""
+        return tuple(self._daemons.values())
+
     def poll(self, timeout_ms: int = 0) -> Ready:
         """Return which descriptors are readable, waiting up to `timeout_ms`."""
         found = self._poll.poll(timeout_ms)

@@ -1,4 +1,4 @@
-"""A client-only mount's large reads, which go to the nodes that have the data (ADR 60).
+"""A client-only mount's large reads from a bucket, which go to the nodes that cache the data (ADR 60).
 
 The serving node answers Locate as it would Read, but with the file's revision and a node for each range. Another node
 serves a range only at that revision. After any failure the serving node reads the whole range.
@@ -26,7 +26,7 @@ from dwfs.client.replies import expect, failure_of
 _READ_BYTES_MIN: Final = 256 * KIB  # below this, the extra round trip costs more than relaying
 _READ_S_MAX: Final = 3.0
 _CONNECT_S_MAX: Final = 1.0  # how long reads wait for the first connection to a node
-_RETRY_S: Final = 10.0  # after a node has failed, or the volume had no other node
+_RETRY_S: Final = 10.0  # after a node has failed, or the volume had no other node or no bucket
 _IDLE_S: Final = 60.0
 _CONNECTIONS_MAX: Final = 256
 

@@ -24,7 +24,15 @@ from dwfs.client.replies import DaemonFault
 
 _WITHOUT_EFFECT: Final = frozenset({Overloaded.code, BrickFault.code, NotLeader.code, DatabaseUnavailable.code})
 _NEVER_CONFIRMED: Final = (DATA_UNCONFIRMED, PRIMARY_REPLACED, PRIMARY_REELECTED)
-_OPTIONAL: Final = (wire.Renew, wire.MapShards, wire.ReadLocated, wire.ReadNeighbors, wire.ReadHashes, wire.ReadTree)
+_OPTIONAL: Final = (
+    wire.Renew,
+    wire.MapReads,
+    wire.ReportReads,
+    wire.ReadLocated,
+    wire.ReadNeighbors,
+    wire.ReadHashes,
+    wire.ReadTree,
+)
 _PAUSE_S_MIN: Final = 0.25
 _PAUSE_S_MAX: Final = 5.0
 _PAUSE_FRACTION: Final = 0.25  # of the time for which the request has waited

@@ -24,6 +24,7 @@ from dwd.wire.messages import (
     Mutation,
     Release,
     Reply,
+    ReportReads,
     Request,
     Store,
 )
@@ -44,6 +45,8 @@ def partition_for(request: Request) -> int:  # noqa: PLR0911  # one per kind of 
             return partition_of(parent)
         case Release(numbers=numbers):
             return partition_of(numbers[0])
+        case ReportReads(partition=partition):
+            return partition
         case Flushed():
             return 0
         case _:

@@ -1,5 +1,6 @@
 """Construction of the engine, for a mount or for tests that run without a kernel."""
 
+import math
 from collections.abc import Sequence
 from functools import partial
 from typing import TypedDict
@@ -23,13 +24,12 @@ from dwfs.engine.actors import Actors
 from dwfs.engine.allocation import Allocation
 from dwfs.engine.appends import Appender
 from dwfs.engine.auditor import Auditor
-from dwfs.engine.direct_reads import DirectReads
 from dwfs.engine.directories import Directories
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.files import Files
 from dwfs.engine.first_use import FirstUse
 from dwfs.engine.flusher import Flusher
-from dwfs.engine.handles import Handles
+from dwfs.engine.handles import FileHandle, Handles
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.journal_gate import JournalGate
 from dwfs.engine.journal_recorder import JournalRecorder
@@ -44,6 +44,7 @@ from dwfs.engine.lost_and_found import LostAndFound
 from dwfs.engine.lost_locks import LostLocks
 from dwfs.engine.metadata_writeback import MetadataWriteback
 from dwfs.engine.namespace import Namespace
+from dwfs.engine.native_reads import NativeReads
 from dwfs.engine.orphans import Orphans
 from dwfs.engine.page_cache import PageCache
 from dwfs.engine.page_cache_fill import PageCacheFiller, PageCacheStore
@@ -99,6 +100,7 @@ class Engine:
             handles=self.handles,
             references=self.references,
             disk=self.disk,
+            watch=self.coherence.watch,
             drop_pages=listener.drop_pages,
         )
         self.actors = Actors(self.coherence)
@@ -127,7 +129,7 @@ class Engine:
             self.files.updates_atime = False
 
     async def start(self, nursery: trio.Nursery, root: InodeNumber | None = None) -> None:
-        """Start the engine's background tasks, except those of `sync`, `disk`, `direct` and `auditor`.
+        """Start the engine's background tasks, except those of `sync`, `disk`, `native` and `auditor`.
 
         `root` is the directory that an earlier worker has mounted.
 
@@ -152,6 +154,9 @@ class Engine:
         """Return whether all that was written to a file would outlive this process."""
         file = self.dirty.get(number)
         return (file is None or file.is_saved_or_logged) and number not in self.appender.unstored
+
+    def _unchecked_until(self, handle: FileHandle) -> float:
+        return -math.inf if self.files.needs_read_handler(handle) else self.auditor.authorized_until(handle)
 
     def _writers(self) -> list[InodeNumber]:
         """Return the files that are open for writing, and the directories of those that have no name yet."""
@@ -186,11 +191,18 @@ class Engine:
         )
         self.disk = DiskCache(client, self.flusher.on_disk, options.cache_size)
         self.warmer = Warmer(client, self.inodes, dirty, self.flusher, self.disk)
-        self.direct = DirectReads(**common, handles=handles)
         self.orphans = Orphans(client, self.coherence, self.references, dirty, self.inodes, self.flusher)
         self.feeder = PageCacheFiller(**common, dirty=dirty, handles=handles, disk=self.disk, feed_pages=store_pages)
         self.pages = PageCache(
             coherence=self.coherence, inodes=self.inodes, handles=handles, drop_pages=self.listener.drop_pages
+        )
+        self.native = NativeReads(
+            **common,
+            handles=handles,
+            disk=self.disk,
+            pages=self.pages,
+            filler=self.feeder,
+            unchecked_until=self._unchecked_until,
         )
         self.writeback = MetadataWriteback(
             **common,
@@ -231,7 +243,7 @@ class Engine:
             flusher=flusher,
             filler=filler,
             read_path=ReadPath(
-                **common, blocks=flusher.blocks, disk=self.disk, direct=self.direct, filler=filler, waits=waits
+                **common, blocks=flusher.blocks, disk=self.disk, native=self.native, filler=filler, waits=waits
             ),
             orphans=self.orphans,
             references=self.references,

@@ -5,6 +5,7 @@ then dropped, and its next use is announced again.
 """
 
 import errno
+import math
 import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, NamedTuple, Protocol
@@ -19,6 +20,7 @@ from dwd.model.mount_audit import Action, AuditPolicy
 from dwd.system.runtime.background import run_loop
 from dwd.system.runtime.waiting import Wakeup
 from dwd.wire.messages import Access, Accessed, FindData, GetXattr, Read, ReadDirectory
+from dwfs.cache.change_watch import ChangeWatch
 from dwfs.cache.known_links import KnownLinks, Name
 from dwfs.cache.names import NameCache
 from dwfs.cache.references import References
@@ -54,7 +56,7 @@ class _Process(NamedTuple):
 class Auditor:
     """The announcements of one mount. Callers skip it unless `is_active` is set."""
 
-    def __init__(  # connects the engine's components
+    def __init__(  # noqa: PLR0913  # connects the engine's components
         self,
         *,
         names: NameCache,
@@ -62,10 +64,11 @@ class Auditor:
         handles: Handles,
         references: References,
         disk: DiskCache,
+        watch: ChangeWatch,
         drop_pages: Callable[[InodeNumber], Awaitable[None]],
     ) -> None:
         self._client, self._handles, self._references, self._disk = client, handles, references, disk
-        self._names, self._drop_pages = names, drop_pages
+        self._names, self._watch, self._drop_pages = names, watch, drop_pages
         self.is_active = False
         self.links = KnownLinks()
         self._generation = 0
@@ -84,6 +87,7 @@ class Auditor:
                     self.links.moved.add(number)
         self.is_active, self._generation = policy is not None, self._generation + 1
         self._creators.clear()
+        self._watch.all_changed()
         if policy is None:
             self.links = KnownLinks()
             return
@@ -107,6 +111,7 @@ class Auditor:
                 handle.authorized_until = None
                 if isinstance(handle, FileHandle):
                     expired.add(handle.number)
+        self._watch.changed(expired)
         for number in expired:
             await self._drop_pages(number)
 
@@ -155,6 +160,10 @@ class Auditor:
         """Announce the read of an extended attribute."""
         await self.announce(Action.GETXATTR, caller, number)
         self._xattr_readers[number] = _Process(caller.uid, caller.pid)
+
+    def authorized_until(self, handle: FileHandle) -> float:
+        """Return until when a handle may be read without another announcement."""
+        return (handle.authorized_until or -math.inf) if self.is_active else math.inf
 
     async def use(self, fh: int) -> None:
         """Announce the use of a handle that is no longer authorized."""

@@ -24,6 +24,7 @@ import xxhash
 from msgspec.structs import astuple
 
 from dwd.codec.buffer_pool import BufferPool, uncleared
+from dwd.codec.places import DISK_CACHE_LANE, Frames, Source, SourceKind, encode_place
 from dwd.model.limits import CHUNK_BYTES
 from dwd.model.units import round_up
 from dwfs.cache.disk_index import (
@@ -117,6 +118,13 @@ class CacheFile:
         while data:
             written = os.pwrite(self._descriptor, data, offset)
             data, offset = data[written:], offset + written
+
+    def place(self, key: bytes, piece: Piece, skipped: int) -> bytes:
+        """Return the place from which native threads read a piece, except its first bytes. This does not block."""
+        offset, path = self._ring_at + piece.position % self._capacity, b"/proc/self/fd/%d" % self._descriptor
+        source = Source(SourceKind.DISK_CACHE, DISK_CACHE_LANE, offset, sealed_bytes(piece.length), path)
+        frames = Frames(piece.length, skipped, NONCE_BYTES, piece.nonce + b"\0", key, piece.start.to_bytes(4))
+        return encode_place(piece.length - skipped, [source], frames)
 
     def read(self, key: bytes, pieces: Sequence[Piece], start: int, end: int, flags: int = 0) -> memoryview | None:
         """Return a range of a chunk from the pieces that cover it, or None if one is damaged. Raises OSError.

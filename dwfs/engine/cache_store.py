@@ -8,13 +8,10 @@ import errno
 import logging
 import math
 import os
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from functools import partial
+from collections.abc import Iterable
 from time import perf_counter
 from typing import Final
 
-import attrs
 import trio
 
 from dwd.model.units import round_up
@@ -30,30 +27,10 @@ _READERS_MAX: Final = 4
 _BACKGROUND_THREADS_MAX: Final = 2
 _POLLED_BYTES_MAX: Final = 4 * FRAME_BYTES
 _POLL_S: Final = 0.0005
-_PREFETCHED_MAX: Final = 16  # chunks, and so threads
-_UNUSED_S: Final = 1.0  # after this, a prefetched chunk gives way to another
 _PIECES_MIN: Final = 4  # that fit in the ring
 _WARNING_S: Final = 600.0  # minimum interval between logged warnings
 
 log = logging.getLogger("dwfs.engine")
-
-
-@attrs.define(eq=False)
-class _Prefetch:
-    """A chunk that a thread reads. It has no task, because tasks run rarely while the kernel keeps sending requests."""
-
-    since: float
-    token: trio.lowlevel.TrioToken
-    done: trio.Event = attrs.Factory(trio.Event)
-    data: memoryview | None = None
-
-    def load(self, read: Callable[[], memoryview | None]) -> None:
-        self.data = read()
-
-    def deliver(self, _outcome: object) -> None:
-        """Wake the readers. After a failure they repeat the read, which reports it."""
-        with suppress(trio.RunFinishedError):
-            self.token.run_sync_soon(self.done.set)
 
 
 class CacheStore:
@@ -64,7 +41,6 @@ class CacheStore:
         self._piece_bytes = round_up(index.capacity // _PIECES_MIN, FRAME_BYTES)
         self._readers = trio.CapacityLimiter(_READERS_MAX)
         self._background = trio.CapacityLimiter(_BACKGROUND_THREADS_MAX)
-        self._prefetched: dict[Chunk, _Prefetch] = {}  # oldest first
         self._bypassed_until = self._warned_at = -math.inf
         DISK.data_bytes = index.data_bytes
 
@@ -77,35 +53,8 @@ class CacheStore:
         """Return whether a range of a chunk appears to be cached."""
         return self.index.find(chunk.name, start, end) is not None
 
-    def prefetch(self, chunk: Chunk, length: int) -> None:
-        """Start reading a whole chunk into memory, if it is cached and there is room."""
-        if chunk in self._prefetched or (pieces := self.index.find(chunk.name, 0, length)) is None:
-            return
-        if len(self._prefetched) >= _PREFETCHED_MAX:
-            unused, oldest = next(iter(self._prefetched.items()))
-            if trio.current_time() < oldest.since + _UNUSED_S or not oldest.done.is_set():
-                return
-            del self._prefetched[unused]
-        prefetch = self._prefetched[chunk] = _Prefetch(trio.current_time(), trio.lowlevel.current_trio_token())
-        read = partial(self.file.read, chunk.key, pieces, 0, length)
-        trio.lowlevel.start_thread_soon(partial(prefetch.load, read), prefetch.deliver)
-
-    async def _take(self, chunk: Chunk, start: int, end: int) -> memoryview | None:
-        prefetch = self._prefetched[chunk]
-        if prefetch.data is None:
-            with trio.move_on_after(READ_S_MAX) as scope:
-                await prefetch.done.wait()
-            if scope.cancelled_caught:
-                self._bypass(f"did not respond within {READ_S_MAX} s")
-                return None
-        if prefetch.data is None or end == len(prefetch.data):
-            self._prefetched.pop(chunk, None)
-        return None if prefetch.data is None else prefetch.data[start:end]
-
     async def read(self, chunk: Chunk, start: int, end: int, *, is_urgent: bool = True) -> memoryview | None:
         """Return a range of a chunk, or None on a miss."""
-        if is_urgent and chunk in self._prefetched and (prefetched := await self._take(chunk, start, end)):
-            return prefetched
         pieces = self.index.find(chunk.name, start, end)
         if pieces is None or (is_urgent and self.is_bypassed):
             return None

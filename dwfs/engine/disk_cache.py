@@ -2,8 +2,7 @@
 
 No read waits for a cache write. At most WAITING_BYTES_MAX are queued for writing; further data is not cached.
 
-For a sequential reader, threads read and decrypt whole chunks in advance, so that a hit costs the event loop no I/O and
-no copy. Prefetched chunks are found by fingerprint, like those on disk, and therefore need no invalidation.
+Native threads answer most hits of large files (dwfs.engine.cache_places).
 """
 
 import logging
@@ -36,7 +35,6 @@ WAITING_BYTES_MAX: Final = 16 * MIB
 _OPEN_S_MAX: Final = 5.0
 _CLOSE_S_MAX: Final = 1.0
 _CONFIRMATIONS_MAX: Final = 16  # concurrent
-_AHEAD_BYTES: Final = 6 * CHUNK_BYTES  # per stream
 
 log = logging.getLogger("dwfs.engine")
 
@@ -58,7 +56,6 @@ class DiskCache:
         self.fingerprints: Final = Fingerprinter(client, table)
         self.store: CacheStore | None = None
         self.problem = "the mount has no disk cache; mount it with --cache-dir"  # why there is no store
-        self._nursery: trio.Nursery | None = None
         self._waiting: defaultdict[Revision, list[_Unwritten]] = defaultdict(list)
         self._waiting_bytes = 0  # including data being written
         self._wake, self._written = Wakeup(), Wakeup()
@@ -86,8 +83,8 @@ class DiskCache:
             task_status.started((self.problem,))
             return
         self.problem, loaded = "the disk cache is still loading its index and is not yet in use", trio.Event()
-        async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self._serve, directory, file, loaded)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._serve, directory, file, loaded)
             with trio.move_on_after(_OPEN_S_MAX):
                 await loaded.wait()
             task_status.started((self.problem,) if self.store is None else ())
@@ -160,7 +157,6 @@ class DiskCache:
             DISK.misses += 1
             return await fetch()
         revision = self.fingerprints.revision(inode)
-        self._follow_stream(store, inode, revision, offset, length)
         parts, found = list(_parts(offset, length)), list[memoryview]()
         chunks = [await self.fingerprints.chunk(inode, revision, number) for number, _, _ in parts]
         for chunk, (_, start, end) in zip(chunks, parts, strict=True):
@@ -177,28 +173,6 @@ class DiskCache:
                 part = memoryview(data)[number * CHUNK_BYTES + start - offset :][: end - start]
                 self._keep(revision, _Unwritten(inode, number, chunk, start, part))
         return data
-
-    def _follow_stream(self, store: CacheStore, inode: Inode, revision: Revision, offset: int, length: int) -> None:
-        """Record a read, and prefetch the next chunks when a sequential reader enters a new one."""
-        revision.run_bytes = length + (revision.run_bytes if offset == revision.read_end else 0)
-        revision.read_end = offset + length
-        number = (revision.read_end - 1) // CHUNK_BYTES
-        if revision.run_bytes < CHUNK_BYTES or number == revision.prefetched_at or self._nursery is None:
-            return
-        revision.prefetched_at, start = number, (number + 1) * CHUNK_BYTES
-        for ahead, _, _ in _parts(start, min(revision.run_bytes, _AHEAD_BYTES, inode.size - start)):
-            if (chunk := self.fingerprints.known(revision, ahead)) is None:
-                if revision.requested != ahead:
-                    revision.requested = ahead
-                    self._nursery.start_soon(self._learn, inode, revision, ahead)
-                return
-            store.prefetch(chunk, min(CHUNK_BYTES, inode.size - ahead * CHUNK_BYTES))
-
-    async def _learn(self, inode: Inode, revision: Revision, number: int) -> None:
-        try:
-            await self.fingerprints.chunk(inode, revision, number)
-        except DwError as error:  # the read of that chunk reports it
-            log.debug("not prefetching inode %d from the disk cache: %s", inode.number, error)
 
     def _keep(self, revision: Revision, item: _Unwritten) -> None:
         if self._waiting_bytes + len(item.data) <= WAITING_BYTES_MAX:

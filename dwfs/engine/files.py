@@ -221,6 +221,12 @@ class Files:
                 return data
             restart_deadline()  # a write completed during the read: retry
 
+    def needs_read_handler(self, handle: FileHandle) -> bool:
+        """Return whether `read` has more to do for a handle than to return the stored data."""
+        number, file = handle.number, self._dirty.get(handle.number)
+        is_special = number in self._appender.unstored or number in self.programs.running or handle.has_lost_writes
+        return is_special or (file is not None and file.bytes > 0) or (handle.atime_due and self.updates_atime)
+
     async def write(self, fh: int, offset: int, data: bytes, flags: int | None = None, thread: int = 0) -> int:  # noqa: C901, PLR0912, PLR0915 - a hot path
         """Write to a file. `flags` are the descriptor's current flags or MAPPED; None means those of the open."""
         handle = self._handles.file(fh)
@@ -263,6 +269,7 @@ class Files:
             elif self._buffer(handle, inode, offset, data) or (flags == MAPPED and not self._save_mapped(handle)):
                 await self._flush_after_write(handle)
         finally:
+            self._coherence.watch.changed((handle.number,))  # the appender may hold the data
             if release_quota is not None:
                 release_quota()
         return len(data)
@@ -310,6 +317,7 @@ class Files:
                 is_journaled = not len(file.waiting) and all(inflight.is_journaled for inflight in file.inflight_writes)
         if is_journaled:
             journal.before_write(inode, len(data))
+        self._coherence.watch.changed((number,))
         file, growth = self._dirty.write(
             number, offset, data, now=now, mtime=stamp(), protection=inode.protection, realm=inode.realm
         )
@@ -384,7 +392,7 @@ class Files:
                 self._save(file)
             self._journal.closed(handle.number, trio.current_time(), is_released=True)
         self.programs.closed(fh, handle.number)
-        self._read_path.closed(fh)
+        self._read_path.closed(fh, handle.number)
         self._pages.closed(handle.number)
         self._orphans.closed(handle.number)
 

@@ -37,7 +37,7 @@ class Inodes:
         self._client = client
         self._coherence = coherence
         self._dirty = dirty
-        self.cache = InodeCache()
+        self.cache = InodeCache(watch=coherence.watch)
         self._recent: dict[InodeNumber, Inode] = {}  # recent results of get(), cacheable or not
         self._read_only: set[InodeNumber] = set()  # those that the daemon reported as read-only
         self._leased_read_only: set[InodeNumber] = set()  # likewise, when it granted a lease that is still held
@@ -121,6 +121,7 @@ class Inodes:
         """Apply a mutation synchronously and cache the result. Raises the same as `Client.call`."""
         counters, leases = self.sample_counters(), self._coherence.leases
         leases.pending_mutations += 1
+        leases.watch.changed((getattr(operation, "number", InodeNumber(0)),))
         try:
             done = await self._client.mutate(operation)
         finally:
@@ -132,6 +133,7 @@ class Inodes:
         """Append through the log and cache the result. Raises the same as `Client.call`."""
         counters, leases = self.sample_counters(), self._coherence.leases
         leases.pending_mutations += 1
+        leases.watch.changed((file.number,))
         try:
             stored = await self._client.append(file, payload, durable=durable)
         finally:

@@ -26,6 +26,7 @@ _UNORDERED: Final = frozenset(
         wire.Spans,
         wire.GetPartitionMap,
         wire.GetDataCertificate,
+        wire.ReportReads,
     }
 )
 _INODE_READS: Final = (
@@ -36,7 +37,7 @@ _INODE_READS: Final = (
     wire.ListSnapshots,
     wire.FindData,
     wire.GetLock,
-    wire.MapShards,
+    wire.MapReads,
 )
 _NAMESPACE_READS: Final = (
     wire.Lookup,

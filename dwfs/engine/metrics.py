@@ -106,6 +106,18 @@ class DiskCacheCounter(CacheHitCounter):
         self.warmed_bytes = 0
 
 
+class NativeReadCounter:
+    """The reads that native threads have answered, and those that they have given back."""
+
+    __slots__ = ("bytes", "reads", "returned")
+
+    def __init__(self) -> None:
+        self.reads = 0
+        self.bytes = 0
+        self.returned = 0
+
+
+NATIVE: Final = NativeReadCounter()
 INODES: Final = CacheHitCounter()
 BLOCKS: Final = CacheHitCounter()
 DISK: Final = DiskCacheCounter()

@@ -20,10 +20,11 @@ from dwd.wire.messages import Measured, Spans
 from dwd.wire.mount_counters import MountCounters
 from dwfs.cache.dirty import WriteBuffer
 from dwfs.client.client import Client
+from dwfs.client.mapped_ranges import MappedRanges
 from dwfs.client.tracing import TRACER
 from dwfs.engine.leases import boot_clock
 from dwfs.engine.local_journal import LocalJournal
-from dwfs.engine.metrics import BLOCKS, DISK, INODES, METERS, Meter, Traffic
+from dwfs.engine.metrics import BLOCKS, DISK, INODES, METERS, NATIVE, Meter, Traffic
 
 _INTERVAL_S_MIN: Final = 0.1  # minimum interval, whatever the daemon requests
 _SPANS_S: Final = 0.5  # interval for sending pending spans
@@ -33,7 +34,7 @@ _POLL_S: Final = 10.0  # while disabled, how often to check whether a new daemon
 class Reporter:
     """The sender of one mount's metrics and trace spans."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each source
         self,
         client: Client,
         dirty: WriteBuffer,
@@ -41,7 +42,10 @@ class Reporter:
         incidents: Sized = (),
         meters: Mapping[str, Meter] = METERS,
         journal: LocalJournal | None = None,
+        *,
+        ranges: MappedRanges | None = None,
     ) -> None:
+        self._ranges = ranges
         self._meters = meters
         self._journal = journal
         self._client = client
@@ -88,7 +92,10 @@ class Reporter:
     def measured(self) -> Measured:
         """Return the current metrics."""
         counters = MountCounters(
-            read_bytes=self._traffic.read,
+            read_bytes=self._traffic.read + NATIVE.bytes,
+            native_reads=NATIVE.reads,
+            returned_reads=NATIVE.returned,
+            has_unreachable_nodes=self._ranges is not None and self._ranges.has_unreachable_nodes,
             written_bytes=self._traffic.written,
             dirty_bytes=self._dirty.unstored_bytes,
             waiting_calls=self._client.waiting,

@@ -225,6 +225,7 @@ class PageCache:
 
     async def _drop(self, file: _OpenFile, stored: Inode | None) -> None:
         """Drop a file's pages. Those read afterwards are at least as new as `stored`."""
+        self._coherence.watch.changed((file.number,))  # a native read would cache pages without `filled`
         if file.has_pages:
             file.has_pages = file.has_last_page = False
             file.misplaced_by = None

@@ -78,9 +78,9 @@ class PageCacheFiller:
             except DwError:
                 continue  # a real read of the file will report the error
 
-    def missed(self, inode: Inode) -> None:
-        """Record a small read miss, and queue the file if it is worth prefetching."""
-        if self._read_around.missed(inode.number, inode.changed, inode.size) and self._may_fill(inode):
+    def missed(self, inode: Inode, misses: int = 1) -> None:
+        """Record small read misses, and queue the file if it is worth prefetching."""
+        if self._read_around.missed(inode.number, inode.changed, inode.size, misses) and self._may_fill(inode):
             try:
                 self._send.send_nowait(inode)
             except trio.WouldBlock:

@@ -1,7 +1,7 @@
 """The read path for files without dirty data.
 
-The sources, in order, are the block cache, the disk cache, data prefetched at open or by read-ahead, a local brick
-and the daemon. The block cache, read-ahead and bricks are used only while the inode is trusted. The others are also
+The sources, in order, are the block cache, the disk cache, data prefetched at open or by read-ahead, a map and
+the daemon. The block cache, read-ahead and maps are used only while the inode is trusted. The others are also
 valid for a revision that was just fetched.
 """
 
@@ -13,14 +13,15 @@ from dwd.model.inode import Inode
 from dwfs.cache.block_policy import BlockPolicy
 from dwfs.cache.blocks import BLOCK_BYTES, SMALL_BYTES_MAX, BlockCache
 from dwfs.cache.coherence import Coherence
+from dwfs.cache.native_policy import FILE_BYTES_MIN
 from dwfs.cache.readahead import Span
 from dwfs.client.client import Client
 from dwfs.client.replies import DaemonFault
 from dwfs.client.waits import WaitRegistry
-from dwfs.engine.direct_reads import DirectReads
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.inodes import Inodes
 from dwfs.engine.metrics import BLOCKS
+from dwfs.engine.native_reads import NativeReads
 from dwfs.engine.neighbor_prefetch import NeighborPrefetcher
 from dwfs.engine.open_prefetch import OpenPrefetcher
 from dwfs.engine.page_cache_fill import PageCacheFiller
@@ -38,7 +39,7 @@ class ReadPath:
         inodes: Inodes,
         blocks: BlockCache,
         disk: DiskCache,
-        direct: DirectReads,
+        native: NativeReads,
         filler: PageCacheFiller,
         waits: WaitRegistry,
     ) -> None:
@@ -47,12 +48,12 @@ class ReadPath:
         self._inodes = inodes
         self._blocks = blocks
         self._disk = disk
-        self._direct = direct
+        self._native = native
         self._filler = filler
         self._open_prefetcher = OpenPrefetcher(client, inodes)
         self._neighbors = NeighborPrefetcher(client, coherence, inodes, blocks)
         self._demand = filler.demand
-        self._read_ahead = ReadAhead(client, inodes, waits, self._demand, direct)
+        self._read_ahead = ReadAhead(client, inodes, waits, self._demand, native)
         self._policy = BlockPolicy()
 
     def opened(self, fh: int, number: InodeNumber) -> None:
@@ -64,9 +65,10 @@ class ReadPath:
             return
         self._open_prefetcher.request(fh, inode)
 
-    def closed(self, fh: int) -> None:
+    def closed(self, fh: int, number: InodeNumber) -> None:
         """Discard the prefetched data of a closed handle."""
         self._open_prefetcher.drop(fh)
+        self._native.closed(fh, number)
         self._read_ahead.drop(fh)
 
     async def read(self, fh: int, inode: Inode, offset: int, length: int) -> Buffer:
@@ -74,6 +76,9 @@ class ReadPath:
         if not self._coherence.trusts(inode.number):
             self._read_ahead.drop(fh)
             return await self._fetch(fh, inode, offset, length)
+        if inode.size >= FILE_BYTES_MIN and await self._native.take_over(fh, inode, offset, length):
+            self._read_ahead.drop(fh)
+            return await self._native.read(inode, offset, length)
         index = offset // BLOCK_BYTES
         start = index * BLOCK_BYTES
         if inode.size > BLOCK_BYTES and (length > SMALL_BYTES_MAX or offset + length > start + BLOCK_BYTES):
@@ -112,8 +117,7 @@ class ReadPath:
         if content is not None:
             return content[offset : offset + length]
         if length <= BLOCK_BYTES < inode.size:
-            data = await self._direct.read_small(inode, offset, length)
-            return data or await self._demand.read(fh, inode.number, offset, length)
+            return await self._demand.read(fh, inode.number, offset, length)
         return await self._client.read(inode.number, offset, length)
 
     async def _read_block(self, fh: int, inode: Inode, block: Span, predicted: Predicted | None) -> Buffer:

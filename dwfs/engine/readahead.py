@@ -29,8 +29,8 @@ from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.client.waits import WaitRegistry
 from dwfs.engine.demand_reads import DemandReads
-from dwfs.engine.direct_reads import DirectReads
 from dwfs.engine.inodes import Inodes
+from dwfs.engine.native_reads import NativeReads
 
 HELD_BYTES_MAX: Final = 32 * MIB  # per mount; beyond this, nothing more is prefetched
 IDLE_S: Final = 1.0  # a reader idle for this long gives up its pieces to active readers
@@ -71,9 +71,9 @@ class ReadAhead:
     """The read-ahead of a mount. It has no task: reads send requests and the client delivers replies."""
 
     def __init__(
-        self, client: Client, inodes: Inodes, waits: WaitRegistry, demand: DemandReads, direct: DirectReads
+        self, client: Client, inodes: Inodes, waits: WaitRegistry, demand: DemandReads, native: NativeReads
     ) -> None:
-        self._direct = direct
+        self._native = native
         self._demand = demand
         self._client = client
         self._inodes = inodes
@@ -164,10 +164,7 @@ class ReadAhead:
         return HELD_BYTES_MAX - self._held_bytes
 
     def _prefetch(self, inode: Inode, span: Span) -> _Piece:
-        if span.length == PIECE_BYTES or self._direct.is_located(span.length):
-            piece = _Piece(span, self._direct.request(inode, span.start, span.length))
-        else:
-            piece = _Piece(span, self._client.request(Read(inode.number, span.start, span.length)))
+        piece = _Piece(span, self._native.request(inode, span.start, span.length))
         self._held_bytes += span.length
         piece.call.when_over(partial(self._on_reply, piece))
         return piece
@@ -211,7 +208,9 @@ class ReadAhead:
 
     def _poll_for(self, piece: _Piece) -> bool:
         """Poll briefly for a small piece: parking takes longer than the daemon needs for cached data."""
-        return piece.span.length < PIECE_BYTES and self._client.poll_for_reply(piece.call)
+        return (
+            piece.call.table is not None and piece.span.length < PIECE_BYTES and self._client.poll_for_reply(piece.call)
+        )
 
     async def _wait_for(self, pieces: list[_Piece]) -> None:
         if all(piece.call.is_over or self._poll_for(piece) for piece in pieces):

@@ -21,6 +21,7 @@
 #include <sys/file.h>
 #include <unistd.h>
 
+#include "read_diversion.h"
 #include "request_table.h"
 
 #define EXPORTED __attribute__((visibility("default")))
@@ -536,6 +537,7 @@ static PyMethodDef functions[] = {
     {"record_requests", py_record_requests, METH_O, NULL},
     {"read_request", py_read_request, METH_O, NULL},
     {"repeat", py_repeat, METH_O, NULL},
+    {"divert_reads", py_divert_reads, METH_VARARGS, NULL},
     {"take", py_take, METH_NOARGS, NULL},
     {"caller", py_caller, METH_O, NULL},
     {"watch", py_watch, METH_O, NULL},

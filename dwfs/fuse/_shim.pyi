@@ -15,6 +15,10 @@ def record_requests(table: mmap, /) -> None: ...  # from now on, read the start 
 def read_request(device: int, /) -> bytes: ...  # without libfuse; it needs record_requests
 def repeat(message: bytes, /) -> None: ...  # pyfuse3's next read gets this instead; it needs record_requests
 
+# Offers each new request to KernelReads.capsule(), or stops if there are no arguments; it needs record_requests. After
+# one is taken, the shim waits briefly for more, until one of the rule's descriptors is readable; None forbids that.
+def divert_reads(capsule: object = ..., wait_rule: Callable[[], tuple[int, ...] | None] = ..., /) -> None: ...
+
 # Writes concatenated notifications to the FUSE descriptor, without the GIL. Returns 0 or the errno that stopped it.
 def notify(descriptor: int, messages: bytes, /) -> int: ...
 

@@ -5,7 +5,7 @@
  * request and recording it. Replies are not recorded: before a slot is reused, the kernel is asked whether its request
  * is still unanswered.
  *
- * Only the event loop's thread calls these functions, and it holds the GIL.
+ * Only the event loop's thread calls these functions, and all but read_request() need the GIL.
  */
 #include "request_table.h"
 
@@ -16,6 +16,8 @@
 #include <stdbool.h>
 #include <sys/uio.h>
 #include <unistd.h>
+
+#include "read_diversion.h"
 
 enum { SLOT_BYTES = 512, SLOTS_MIN = 512, BUFFER_BYTES = WRITE_BYTES_MAX + 4096, INTERRUPT_BIT = 1 };
 
@@ -94,7 +96,10 @@ __attribute__((visibility("default"))) int fuse_session_receive_buf(struct fuse_
     if (buffer->mem == NULL && (buffer->mem = malloc(BUFFER_BYTES)) == NULL) {
         return -ENOMEM;
     }
-    int length = repeated != NULL ? take_repeated(buffer->mem) : read_request(fuse_session_fd(session), buffer->mem);
+    const int device = fuse_session_fd(session);
+    const int length = repeated != NULL
+                           ? take_repeated(buffer->mem)
+                           : divert_reads(device, buffer->mem, read_request(device, buffer->mem), read_request);
     if (length == -ENODEV) { /* the file system has been unmounted */
         fuse_session_exit(session);
         return 0;

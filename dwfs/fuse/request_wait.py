@@ -52,13 +52,25 @@ class RequestWait:
         self._followers: list[trio.Event] = []
         self._busy_workers: set[trio.lowlevel.Task] = set()  # workers that are handling a request
         self._woken = 0  # followers woken but not yet run; at most one
-        self.repeated: deque[bytes] = deque()  # requests of an earlier worker, which precede the kernel's
+        self.repeated: deque[bytes] = deque()  # from an earlier worker or native threads; they precede the kernel's
+        self._parked: trio.CancelScope | None = None
+        self.native_reads: Callable[[], int] = int  # returns the number in progress
         self.must_hold: Callable[[], bool] | None = None  # while it returns True, requests stay in the kernel
 
     @property
     def is_busy(self) -> bool:
         """Whether any request is being handled, other than a wait for a lock."""
-        return bool(self._busy_workers or self.repeated)
+        return bool(self._busy_workers or self.repeated or self.native_reads())
+
+    def repeat(self, request: bytes) -> None:
+        """Have a request handled that native threads have given back."""
+        self.repeated.append(request)
+        if self._parked is not None:
+            self._parked.cancel()
+
+    def native_wait_rule(self) -> tuple[int, ...] | None:
+        """Implement the rule of `divert_reads` in _shim.pyi. The calling worker counts as busy."""
+        return None if len(self._busy_workers) > 1 or self.repeated or self.must_hold else self._watch.daemons
 
     def uninstall(self) -> None:
         """Give pyfuse3 its own wait again."""
@@ -79,15 +91,16 @@ class RequestWait:
         try:
             if time.perf_counter() > self._checkpoint_at:
                 await self._checkpoint()
-            if self.repeated:
-                repeat(self.repeated.popleft())
-                return True
-            while True:
+            while not self.repeated:
                 ready = self._watch.wait_busily(self._policy) or await self._wait_asleep()
                 is_readable = ready is KERNEL or await self._wait_parked()
+                if is_readable is None:
+                    break
                 if self.must_hold is None or not (is_readable and self.must_hold()):
                     return is_readable
                 await trio.sleep(_HELD_POLL_S)
+            repeat(self.repeated.popleft())
+            return True
         finally:
             self._has_leader = False
             self._busy_workers.add(worker)
@@ -122,7 +135,14 @@ class RequestWait:
         await self._checkpoint()
         return self._watch.wait_asleep(self._policy)
 
-    async def _wait_parked(self) -> bool:
+    async def _wait_parked(self) -> bool | None:
+        """Return the result of `wait`, or None if there is a request to repeat."""
+        if not self.repeated:
+            with trio.CancelScope() as self._parked:
+                return await self._park_until_readable()
+        return None
+
+    async def _park_until_readable(self) -> bool:
         while await self._park():
             now = time.perf_counter()
             self._checkpoint_at = now + RUN_S_MAX

@@ -3,6 +3,8 @@
 import logging
 import os
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -17,7 +19,7 @@ from dwfs.client.timeout_policy import HardMode
 from dwfs.config import MountOptions
 from dwfs.engine.assembly import Engine
 from dwfs.engine.kernel_notify import NOTICES
-from dwfs.fuse import init_hook, request_wait
+from dwfs.fuse import _shim, init_hook, request_wait
 from dwfs.fuse.hard_mount import soften_when_unmounted
 from dwfs.fuse.init_flags import DIRECT_IO_ALLOW_MMAP, HAS_EXPIRE_ONLY, extended_offer
 from dwfs.fuse.init_hook import InitRelay
@@ -110,7 +112,7 @@ class KernelSession:
 
     async def serve(self, engine: Engine, client: Client, hard: HardMode | None, orders: Orders) -> bool:
         """Answer requests until the mount ends, and return False, or until it is paused for a successor."""
-        async with trio.open_nursery() as nursery:
+        async with self._diverting_reads(engine), trio.open_nursery() as nursery:
             releasing = trio.CancelScope()
             nursery.start_soon(self._shim.run)
             nursery.start_soon(_stop_when_ordered, orders, hard, releasing)
@@ -120,6 +122,16 @@ class KernelSession:
         if self._relay is not None:
             self._relay.end()  # in case of a stop before INIT reached libfuse
         return bool(self._term.paused_at)
+
+    @asynccontextmanager
+    async def _diverting_reads(self, engine: Engine) -> AsyncIterator[None]:
+        async with engine.native.serving(self._descriptor, self._requests.repeat) as reads:
+            self._requests.native_reads = reads.pending
+            _shim.divert_reads(reads.capsule(), self._requests.native_wait_rule)
+            try:
+                yield
+            finally:
+                _shim.divert_reads()
 
     async def _pause_when_ordered(
         self, engine: Engine, client: Client, orders: Orders, releasing: trio.CancelScope, serving: trio.CancelScope

@@ -82,6 +82,7 @@ def queries_about(target):
         *(kind(directory, 0, 9) for kind in (wire.ReadDirectory, wire.TryReadDirectory)),
         *(wire.Read(file, 0, 9), wire.Locate(file, 0, 9), wire.ReadLocated(file, 0, 9, 1), wire.ReadNeighbors(file)),
         *(kind(file, 0) for kind in (wire.FindData, wire.MapShards)),
+        wire.MapReads(file, 0, 9, b"", reads_files=False),
         wire.SetFence(directory, None),
         *(wire.FindOldData(file, 0, 9), wire.GetFingerprints(file, 0, 1), wire.GetXattr(file, b"user.a")),
     ]

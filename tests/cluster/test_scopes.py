@@ -65,6 +65,7 @@ def test_no_request_reaches_outside_the_directory(node, connect):
         *("Mutate", "Store", "Batch", "Hello", "OpenSnapshot", "OpenGroup", "OpenReader", "Confine", "GetPartitionMap"),
         # These concern only the session itself.
         *("VolumeSpace", "Barrier", "Release", "Goodbye", "Recalled", "Measured", "Spans", "Renew", "Flushed"),
+        "ReportReads",
         *("TakeNumbers", "ReturnLeases", "RenewLocks", "ReserveSpace", "Identify", "GetDataCertificate"),
         *("MarkedBatch", "ClaimJournal", "GetJournalKey"),  # tests/lease_simulation/test_local_journal.py
     }

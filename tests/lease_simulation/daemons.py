@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, cast
+from unittest.mock import Mock
 
 import attrs
 import trio
@@ -181,6 +182,7 @@ class Daemon(Process):
             *[_NO_REGIONS] * 2,
             no_partitions(),
             no_auditing(),
+            maps=Mock(),
             data_certificate=DataCertificate,
         )
 

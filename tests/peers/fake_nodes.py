@@ -22,6 +22,7 @@ from dwd.servers.peer.bricks import BrickServer
 from dwd.servers.peer.calls import CallServices
 from dwd.servers.peer.clones import CloneGuard
 from dwd.servers.peer.geo import RegionServices
+from dwd.servers.peer.reads import TicketServer
 from dwd.servers.peer.server import PeerGateway, PeerServices
 from dwd.statemachine.schema.outcomes import Done
 from dwd.system.host.wall_clock import SystemClock
@@ -288,7 +289,12 @@ class AdminNode:
             self.regions,
             cluster.issuer,
             calls,
-            BrickServer(cluster.volume, self.bricks.get, self.tracing),
+            BrickServer(
+                cluster.volume,
+                self.bricks.get,
+                self.tracing,
+                (tickets := TicketServer(credentials, b"", dict)).ticket_key,
+            ),
             lambda: BASELINE,
             self.mounts,
             Mock(side_effect=Unreachable("no renewals")),
@@ -297,6 +303,7 @@ class AdminNode:
             groups=proceed,
             histories=ANY_HISTORY,
             credentials=credentials,
+            tickets=tickets,
         )
 
 

@@ -29,6 +29,7 @@ from dwd.monitoring.locks import lock_symptoms
 from dwd.monitoring.lost_and_found import lost_and_found_symptoms
 from dwd.monitoring.migration import MigrationMonitor
 from dwd.monitoring.mount_restarts import restart_symptoms
+from dwd.monitoring.native_reads import relay_symptoms
 from dwd.monitoring.overview import Overview
 from dwd.monitoring.rejections import Rejections
 from dwd.monitoring.sources import MonitoringSources
@@ -231,8 +232,9 @@ def _health(resources: NodeResources, sources: Sequence[Callable[[], Iterable[Sy
 def _mount_symptoms(file_services: FileServices) -> Iterable[Symptom]:
     state, unstored = file_services.metadata.state, file_services.mounts.measures.with_unstored_incidents()
     restarts = restart_symptoms(file_services.mounts.measures.counters())
+    relays = relay_symptoms(file_services.mounts.measures.counters())
     journals = journal_symptoms(file_services.mounts.measures.counters())
-    return chain(lock_symptoms(state), restarts, journals, lost_and_found_symptoms(state, unstored))
+    return chain(lock_symptoms(state), restarts, relays, journals, lost_and_found_symptoms(state, unstored))
 
 
 def _facts(resources: NodeResources, log_space: LogSpace) -> NodeFacts:

@@ -1,5 +1,6 @@
 """The last step of the wiring, which checks the hooks and then connects a node to its log and its peers."""
 
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import chain
@@ -19,7 +20,7 @@ from dwd.model.ids import BrickId
 from dwd.monitoring.defragmentation import DefragmentationMonitor
 from dwd.monitoring.migration import MigrationMonitor
 from dwd.monitoring.sources import MonitoringSource
-from dwd.ports import Brick
+from dwd.ports import Brick, ShardFiles
 from dwd.security.audit.trail import AuditTrail
 from dwd.servers.admin.leader_proxy import served_for_peers
 from dwd.servers.admin.server import with_commands
@@ -140,6 +141,7 @@ def _register_callbacks(
             reaper=file_services.reaper,
             orphans=file_services.orphans,
             damage=maintenance.damage,
+            shard_directories=partial(_shard_directories, resources.locations, bricks),
             find_brick=partial(_own_brick, resources.locations, bricks),
             join=cluster_services.cluster.join,
             join_region=geo.regions.admit,
@@ -195,6 +197,13 @@ def _peer_handler(services: ClusterServices, features: Sequence[Feature]) -> Cal
     """Return the handler of the admin commands that other nodes send to this one."""
     forwarded = served_for_peers(services, (command for feature in features for command in feature.commands))
     return with_commands((command for feature in features for command in feature.peer_commands), forwarded)
+
+
+def _shard_directories(locations: BrickLocations, bricks: Bricks) -> dict[BrickId, bytes]:
+    found: dict[BrickId, object] = {location.id: bricks.find(location.id) for location in locations.identity.bricks}
+    return {
+        number: os.fsencode(brick.shards_directory) for number, brick in found.items() if isinstance(brick, ShardFiles)
+    }
 
 
 def _own_brick(locations: BrickLocations, bricks: Bricks, number: BrickId) -> Brick | None:

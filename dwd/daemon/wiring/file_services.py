@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 
 import attrs
 
@@ -25,16 +26,18 @@ from dwd.storage.files.mount_metrics import MountMetricsAggregator
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
 from dwd.storage.files.partition_access import PartitionAccess
+from dwd.storage.files.read_maps import BucketCaches, ReadMapper
 from dwd.storage.files.reader import FileReader
 from dwd.storage.files.reaper import Reaper
 from dwd.storage.files.space import SpaceTracker
+from dwd.storage.files.ticket_keys import TicketKeys
 from dwd.storage.files.writer import EarlyAckHooks, FileWriter
 from dwd.storage.maintenance.log_space import LogSpace
 from dwd.storage.maintenance.quorum_space import QuorumSpace
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.read_consistency import ReadConsistency
 from dwd.storage.segments.segments import Segments
-from dwd.system.host.data_dir import CACHE
+from dwd.system.host.data_dir import CACHE, group_directory
 from dwd.system.host.wall_clock import FileClock, SystemClock
 from dwd.system.net.unix_listener import peer_of
 from dwd.system.runtime.tracing import Tracing
@@ -58,6 +61,7 @@ class FileServices:
     traffic: BucketTraffic
     cache: DiskCache
     log_space: LogSpace
+    maps: ReadMapper
 
     def mount_services(
         self, hooks: Hooks, consensus: Consensus, geo: GeoServices, access: Access, peering: Peering
@@ -85,6 +89,7 @@ class FileServices:
             recent=geo.recent,
             partitions=PartitionAccess(hooks.partition_map, hooks.connect_mount, access.is_partition_open),
             auditing=access.auditing,
+            maps=self.maps,
             data_certificate=peering.data_certificate,
         )
 
@@ -108,6 +113,13 @@ def build_metadata(resources: NodeResources, hooks: Hooks, confirm_owner: Callab
         may_stall=lambda: resources.data_dir.reserve.is_short,
         is_awaited_remotely=hooks.is_awaited_remotely,
     )
+
+
+def _build_mapper(resources: NodeResources, segments: Segments, cache: DiskCache) -> ReadMapper:
+    group = resources.identity.group
+    relative = bytes((group_directory(Path(), group) if group else Path()) / CACHE)
+    caches = BucketCaches(bytes(resources.data_dir.path.absolute() / CACHE), relative, cache.may_have)
+    return ReadMapper(resources.identity.node, segments, caches, TicketKeys(resources.peering.ticket_key))
 
 
 def build_file_services(
@@ -173,4 +185,5 @@ def build_file_services(
         traffic,
         cache,
         log_space,
+        _build_mapper(resources, segments, cache),
     )

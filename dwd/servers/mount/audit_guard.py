@@ -4,6 +4,7 @@ A read that no record covers is refused; the mount then announces it and repeats
 until the daemon has recorded it, because the mount may have acknowledged it before a reconnect.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple, get_args
@@ -30,7 +31,7 @@ _INODE_CHANGES: Final = frozenset({Action.WRITE, Action.SETATTR, Action.SETXATTR
 _CREATIONS: Final = (commands.MakeNode, file_commands.MakeUnnamed)
 _READS: Final = frozenset({  # of the contents of the inode `number`
     wire.Read, wire.Locate, wire.ReadLocated, wire.MapShards, wire.ReadNeighbors, wire.GetFingerprints, wire.FindData,
-    wire.FindOldData, wire.ReadDirectory, wire.TryReadDirectory, wire.ReadTree, wire.ReadHashes,
+    wire.FindOldData, wire.ReadDirectory, wire.TryReadDirectory, wire.ReadTree, wire.ReadHashes, wire.MapReads,
 })  # fmt: skip
 _CHECKED_SEPARATELY: Final = frozenset(
     {wire.GetXattr, wire.Mutate, wire.Store, wire.Batch, wire.MarkedBatch, wire.Access}
@@ -40,7 +41,7 @@ _WITHOUT_CONTENTS: Final = frozenset({
     wire.Barrier, wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.GetQuota, wire.GetPartitionQuota, wire.Lookup, wire.GetInode, wire.GetAccess,
     wire.ListXattrs, wire.ListSnapshots, wire.GetLock, wire.SetFence, wire.CheckFences, wire.ReportWriters,
-    wire.ClaimJournal, wire.GetJournalKey, wire.GetDataCertificate,
+    wire.ClaimJournal, wire.GetJournalKey, wire.GetDataCertificate, wire.ReportReads,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _READS - _CHECKED_SEPARATELY - _WITHOUT_CONTENTS:
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")
@@ -107,6 +108,10 @@ class AuditGuard:
     def allows(self, number: InodeNumber) -> bool:
         """Return whether the mount may read a file or list a directory."""
         return not self.is_active or (number in self._readable and trio.current_time() < self._readable[number])
+
+    def allowed_s(self, number: InodeNumber) -> float:
+        """Return for how much longer a record covers the reads of a file."""
+        return max(0.0, self._readable.get(number, -math.inf) - trio.current_time())
 
     def check_read(self, state: State, request: wire.Request) -> None:
         """Raise NamespaceRefusal if a request would reveal contents without a record."""

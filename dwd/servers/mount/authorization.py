@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from dwd.model.cluster_version import AUDITED_MOUNTS, SCOPED_TOKENS
 from dwd.model.errors import BadRequest, NamespaceRefusal
 from dwd.model.ids import InodeNumber
+from dwd.model.limits import TICKET_S
 from dwd.model.mount_audit import Principal
 from dwd.servers.mount.audit_guard import AuditGuard
 from dwd.servers.mount.inflight import CHANGES, Incoming
@@ -20,6 +21,7 @@ from dwd.servers.mount.responder import Responder
 from dwd.servers.mount.scope_guard import ScopeGuard
 from dwd.servers.mount.services import MountServices, Origin
 from dwd.statemachine.schema.state import State
+from dwd.storage.files.read_maps import Recipient
 from dwd.wire import messages as wire
 from dwd.wire.clients import Client, ClientKind, kind_of
 
@@ -151,6 +153,19 @@ class Authorizer:
         """Issue a certificate if the client is on this host. A remote one could keep it beyond its credential."""
         is_local = not self.origin.is_remote and self.relayed_for is None
         return self._services.data_certificate() if is_local else wire.DataCertificate()
+
+    def may_locate(self, number: InodeNumber) -> bool:
+        """Return whether other nodes would serve a file: not if only this one has its audit record or its path."""
+        return self.active_audit is None and not (self.scope_guard is not None and self.scope_guard.needs_path(number))
+
+    def recipient(self, number: InodeNumber) -> Recipient:
+        """Return what a map of a file may contain, once the request has passed `check`."""
+        principal, audit_guard = self.relayed_for or self.origin.principal, self.active_audit
+        return Recipient(
+            is_local=not self.origin.is_remote and principal == Origin().principal,
+            is_located=bool(principal.user) and self.may_locate(number),
+            valid_s=TICKET_S if audit_guard is None else min(TICKET_S, audit_guard.allowed_s(number)),
+        )
 
     def partition_map(self, start: int) -> wire.PartitionMap:
         """Return a page of the partitions that the mount may know of."""

@@ -75,3 +75,7 @@ class Handler(ABC):
     @abstractmethod
     def _dispatch(self, incoming: Incoming) -> None:
         """Reply to an authorized request, or start a task that does. Only `_serve` calls this. Raises DwError."""
+
+    async def _map_reads(self, correlation: int, request: wire.MapReads) -> None:
+        recipient = self._authorizer.recipient(request.number)
+        self._responder.reply(correlation, await self._services.maps.map(self._state, request, recipient))

@@ -50,7 +50,7 @@ def _returned_inodes(state: State, query: wire.Request) -> list[InodeNumber]:
             return [query.number, *queries.numbers_listed(state, query.number, query.cookie, query.entries_max)]
         case wire.GetInode() | wire.Read() | wire.FindData() | wire.ReadHashes() | wire.GetXattr() | wire.ListXattrs():
             return [query.number]
-        case wire.GetLock() | wire.MapShards():
+        case wire.GetLock() | wire.MapReads():
             return [query.number]
         case _:
             return []

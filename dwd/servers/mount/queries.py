@@ -29,6 +29,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     wire.GetAccess: _NUMBER,
     wire.ListSnapshots: _NUMBER,
     wire.MapShards: _NUMBER,
+    wire.MapReads: _NUMBER,
     wire.Locate: _NUMBER,
     wire.ReadLocated: _NUMBER,
     wire.ReadHashes: _NUMBER,

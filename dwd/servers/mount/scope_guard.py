@@ -34,7 +34,7 @@ _PERMISSIONS: Final[dict[type, int]] = {
     **dict.fromkeys((wire.GetInode, wire.GetAccess, wire.ListXattrs, wire.ListSnapshots, wire.GetLock), 0),
     **dict.fromkeys((wire.ReadDirectory, wire.TryReadDirectory, wire.ReadHashes), _LIST),
     **dict.fromkeys((wire.Read, wire.FindData, wire.FindOldData, wire.ReadNeighbors, wire.MapShards), os.R_OK),
-    **dict.fromkeys((wire.Locate, wire.ReadLocated, wire.GetFingerprints), os.R_OK),
+    **dict.fromkeys((wire.Locate, wire.ReadLocated, wire.GetFingerprints, wire.MapReads), os.R_OK),
 }
 _CHECKED_SEPARATELY: Final = frozenset({
     wire.Lookup, wire.GetXattr, wire.ReadTree, wire.GetQuota, wire.GetPartitionQuota, wire.Mutate, wire.Store,
@@ -44,6 +44,7 @@ _WITHOUT_INODES: Final = frozenset({  # or only with those that the session hold
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
     wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.Identify, wire.ClaimJournal, wire.GetJournalKey, wire.GetDataCertificate,
+    wire.ReportReads,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPARATELY - _WITHOUT_INODES:
     raise TypeError(f"each request needs a rule in {__name__}: {_unknown}")

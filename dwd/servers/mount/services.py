@@ -17,6 +17,7 @@ from dwd.storage.files.api import FileApi
 from dwd.storage.files.mounts import Mounts
 from dwd.storage.files.orphans import OrphanTracker
 from dwd.storage.files.partition_access import PartitionAccess
+from dwd.storage.files.read_maps import ReadMapper
 from dwd.storage.files.reader import FileReader
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.metadata.metadata import Metadata
@@ -42,6 +43,7 @@ class MountServices:
     recent: BoundedStaleness
     partitions: PartitionAccess
     auditing: MountAuditing
+    maps: ReadMapper
     data_certificate: Callable[[], DataCertificate]  # issues one
     links: LinkFinder = attrs.field(factory=LinkFinder)
 

@@ -181,10 +181,12 @@ class SessionHandler(Handler):
             case wire.GetAccess():  # never cacheable, because it may lack other mounts' files
                 self._responder.reply(correlation, reply_to(services, state, request))
             case wire.MapShards():
-                shard_map = (
-                    wire.ShardMap(()) if self._authorizer.origin.is_remote else services.reader.map_shards(request)
-                )
-                self._responder.reply(correlation, shard_map)
+                self._responder.reply(correlation, wire.ShardMap(()))
+            case wire.MapReads():
+                self.reads.start(incoming, partial(self._map_reads, correlation, request))
+            case wire.ReportReads(bytes_read=bytes_read):
+                services.maps.count(bytes_read)
+                self._responder.reply(correlation, wire.Acknowledged())
             case wire.Renew():
                 self._responder.reply(correlation, lease_status(services, mount.session))
             case wire.GetLock(number=number, wanted=wanted):
@@ -226,12 +228,8 @@ class SessionHandler(Handler):
                 self._responder.reply(correlation, self._mark_cacheable(reply_to(services, state, request), mount))
 
     def _locate(self, request: wire.Locate) -> wire.Located:
-        """Name the nodes that have a range. They are of no use if only this one has the file's audit record or path."""
         located = self._services.reader.locate(self._services.mounts.node, request)
-        needs_path = self._scope_guard is not None and self._scope_guard.needs_path(request.number)
-        return (
-            located if self._authorizer.active_audit is None and not needs_path else replace(located, has_peers=False)
-        )
+        return located if self._authorizer.may_locate(request.number) else replace(located, has_peers=False)
 
     def _mark_cacheable(self, reply: MountReplyMessage, mount: Mount) -> MountReplyMessage:
         mounts = self._services.mounts

@@ -1,6 +1,7 @@
 """Serving the mount of a snapshot. It has no session and takes no leases, because its contents never change."""
 
 import errno
+from functools import partial
 
 import attrs
 from msgspec.structs import replace
@@ -58,6 +59,11 @@ class SnapshotHandler(Handler):
             responder.start(incoming, self._open(request))
         elif isinstance(request, wire.Read):
             self.reads.read(incoming, request, snapshot.reader)
+        elif isinstance(request, wire.MapReads):
+            self.reads.start(incoming, partial(self._map_reads, incoming.correlation, request))
+        elif isinstance(request, wire.ReportReads):
+            self._services.maps.count(request.bytes_read)
+            responder.reply(incoming.correlation, wire.Acknowledged())
         elif isinstance(request, wire.Access):
             responder.start(incoming, self._authorizer.access(snapshot.state, request))
         elif isinstance(request, wire.GetDataCertificate):

@@ -38,6 +38,7 @@ from dwd.wire.brick_messages import (
     IMAGE_BYTES_MAX,
     NAMES_MAX,
     AskSpace,
+    AskTicketKey,
     BrickReply,
     BrickRequest,
     BrickSpaceReply,
@@ -51,7 +52,9 @@ from dwd.wire.brick_messages import (
     RestoreShard,
     ShardBytes,
     ShardNames,
+    ShardRequest,
     ShardRestored,
+    TicketKey,
     VerifyShard,
     WriteShard,
     decode_traced_brick_request,
@@ -72,7 +75,14 @@ _Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | QuarantineShard | Pr
 class BrickServer:
     """The request handler for local bricks. `find_brick` must never return another node's brick."""
 
-    def __init__(self, volume: VolumeId, find_brick: Callable[[BrickId], Brick | None], tracing: Tracing) -> None:
+    def __init__(
+        self,
+        volume: VolumeId,
+        find_brick: Callable[[BrickId], Brick | None],
+        tracing: Tracing,
+        ticket_key: Callable[[], TicketKey],
+    ) -> None:
+        self._ticket_key = ticket_key
         self._volume = volume
         self.tracing: Final = tracing
         self._find_brick = find_brick
@@ -107,6 +117,9 @@ class BrickServer:
 
     def answers(self, request: BrickRequest, image: memoryview) -> Iterator[_Answer]:
         """Execute a request, and yield its reply or the pages of its listing. Each step blocks."""
+        if isinstance(request, AskTicketKey):
+            yield self._ticket_key(), b""
+            return
         try:
             brick = self._brick(request)
             if isinstance(request, ListShards | ListQuarantined):
@@ -118,7 +131,7 @@ class BrickServer:
         except DwError as failure:
             yield failed(failure), b""
 
-    def _brick(self, request: BrickRequest) -> Brick:
+    def _brick(self, request: ShardRequest) -> Brick:
         brick = self._find_brick(request.brick)
         if brick is None:
             text = f"brick {request.brick} is not available"
@@ -138,7 +151,7 @@ class BrickServer:
         finally:
             slots.release()
 
-    def _perform(self, brick: Brick, request: BrickRequest, image: memoryview) -> tuple[BrickReply, Buffer]:
+    def _perform(self, brick: Brick, request: ShardRequest, image: memoryview) -> tuple[BrickReply, Buffer]:
         match request:
             case ReadShard():
                 return _read(brick, request)

@@ -21,13 +21,14 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.codec.frame import HEADER_BYTES, decode_header
+from dwd.codec.frame import decode_header
 from dwd.model.data_peer import DataPeer
 from dwd.model.errors import DwError, NotAMember, NotTrusted, Overloaded
 from dwd.model.ids import NodeId
 from dwd.model.units import KIB
 from dwd.servers.peer.bricks import BrickServer, BrickSession
 from dwd.servers.peer.ports import DataCredentials
+from dwd.servers.peer.reads import TicketServer
 from dwd.servers.peer.remote_mounts import RemoteMountServer
 from dwd.system.native._native import Connection
 from dwd.system.native.frames import send_frame
@@ -58,6 +59,7 @@ class DataServices:
     welcome: Callable[[PeerHello, NodeId], PeerWelcome]  # raises DwError
     bricks: BrickServer
     mounts: Callable[[], RemoteMountServer]  # raises DwError if this node does not serve mounts
+    tickets: TicketServer
 
 
 @attrs.define(eq=False)
@@ -94,6 +96,7 @@ class DataServer:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(run_periodic, "data-connections", _REVIEW_S, self._review)
                 self._nursery.start_soon(run_loop, "data-credentials", self._check_credentials)
+                self._nursery.start_soon(self._services.tickets.run)
                 task_status.started()
         finally:
             self._nursery = None
@@ -131,6 +134,7 @@ class DataServer:
         yield Reading(metrics_node.DATA_CONNECTIONS, {(kind,): kinds[kind] for kind in ("node", "mount")})
         yield Reading(metrics_node.DATA_BYTES, dict(self._bytes))
         yield Reading(metrics_node.DATA_REFUSALS, dict(self._refusals))
+        yield from self._services.tickets.readings()
 
     # -- In the connection's thread --
 
@@ -140,7 +144,7 @@ class DataServer:
             if client.bricks is not None:
                 client.bricks.report_hung_disk()
             while True:
-                header = connection.receive(HEADER_BYTES, math.inf)
+                header = self._services.tickets.serve(connection, client.certificate, is_node=client.peer.is_node)
                 if client.peer.access_key is not None:
                     self._services.mounts().receive_upload(client.peer.access_key, connection, header)
                 elif not client.peer.is_node:

@@ -75,6 +75,7 @@ class DataCredentials(Protocol):
     """This node's current certificates, as the server of data connections needs them."""
 
     volume: VolumeId
+    data_client: TlsContext
     data_server: TlsContext
 
     def data_peer(self, der: bytes) -> DataPeer:

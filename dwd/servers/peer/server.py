@@ -36,6 +36,7 @@ from dwd.servers.peer.data import DataServer, DataServices
 from dwd.servers.peer.frames import PeerFrames
 from dwd.servers.peer.geo import RegionCallServer, RegionServices
 from dwd.servers.peer.ports import DataCredentials, PeerListener, PeerStream
+from dwd.servers.peer.reads import TicketServer
 from dwd.servers.peer.remote_mounts import RemoteMountServer
 from dwd.system.net.connection_slots import ConnectionSlot, ConnectionSlots
 from dwd.wire.brick_messages import BRICK_BODY_BYTES_MAX, IMAGE_BYTES_MAX
@@ -104,6 +105,7 @@ class PeerServices:
     groups: Callable[[Purpose, PeerStream], Awaitable[None]]  # serves the purposes for groups
     histories: HistoryCheck
     credentials: DataCredentials
+    tickets: TicketServer
 
 
 @attrs.define(eq=False)
@@ -125,7 +127,14 @@ class PeerGateway:
         self._joining = ConnectionSlots(_JOINING_MAX)
         self._last_logged: dict[tuple[str, str], float] = {}  # when each refusal was last logged
         self.data: Final = DataServer(
-            DataServices(services.credentials, self._admits_node, self._welcome_data, services.bricks, services.mounts)
+            DataServices(
+                services.credentials,
+                self._admits_node,
+                self._welcome_data,
+                services.bricks,
+                services.mounts,
+                services.tickets,
+            )
         )
 
     async def serve(self, listener: PeerListener) -> None:

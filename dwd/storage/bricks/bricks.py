@@ -198,6 +198,10 @@ class Bricks:
         """Return the records of all known bricks, online or not."""
         return {brick_id: entry.record for brick_id, entry in self._entries.items()}
 
+    def node_of(self, brick_id: BrickId) -> NodeId:
+        """Return the node of a known brick."""
+        return self._entries[brick_id].record.node
+
     def is_suspect(self, brick_id: BrickId) -> bool:
         """Return whether a readable brick should be read only as a last resort."""
         entry = self._entries.get(brick_id)

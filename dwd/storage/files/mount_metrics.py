@@ -190,6 +190,8 @@ _BY_MOUNT = (
         m.MOUNT_JOURNAL_WAITS,
         m.MOUNT_REPLAYED,
         m.MOUNT_RESTARTS,
+        m.MOUNT_NATIVE_READS,
+        m.MOUNT_RETURNED_READS,
     ),
 )
 
@@ -214,6 +216,8 @@ def _mount_values(report: _LastReport) -> tuple[float, ...]:
         counters.journal_waits,
         counters.replayed_records,
         counters.worker_restarts,
+        counters.native_reads,
+        counters.returned_reads,
     )
 
 

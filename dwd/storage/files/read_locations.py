@@ -1,18 +1,16 @@
-"""The nodes from which a client-only mount should read a range of a file (ADR 60).
+"""The nodes from which a client-only mount should read a range that is in a bucket (ADR 60).
 
 The choice affects only the path of the bytes, because every replica can serve every range.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import islice
 from typing import Final
 
 import xxhash
 
-from dwd.ec.layout import shard_ranges
 from dwd.model.buckets import is_bucket
-from dwd.model.ids import BrickId, NodeId, SegmentId
-from dwd.model.segment import Extent
+from dwd.model.ids import NodeId, SegmentId
 from dwd.model.units import KIB
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema.state import State
@@ -44,36 +42,17 @@ def locate(state: State, bricks: Bricks, own: NodeId, request: Locate) -> Locate
     end = max(request.offset, min(request.offset + request.length, inode.size))
     starts: list[tuple[int, NodeId]] = []
     for start, extent in islice(extents_within(state, inode.number, request.offset, end), _EXTENTS_MAX):
-        for skipped, candidates in _holders(state, bricks, extent, nodes):
-            node = own if own in candidates else next((node for node in candidates if node in nodes), own)
-            if not starts or starts[-1][1] != node:
-                starts.append((start + skipped if starts else request.offset, node))
+        if extent.inline or extent.length < _RANGE_BYTES_MIN or (segment := state.find_segment(extent.segment)) is None:
+            continue
+        node = caching_node(segment.id, nodes) if is_bucket(segment.bricks[0]) else own
+        if not starts or starts[-1][1] != node:
+            starts.append((start if starts else request.offset, node))
     starts = starts or [(request.offset, own)]
     ends = [*(start for start, _ in starts[1:]), end]
     ranges = tuple(
         (start, stop - start, "" if node == own and state.partitions.is_root else nodes.get(node, ""))
         for (start, node), stop in zip(starts, ends, strict=True)
     )
-    return Located(inode.changed, state.partitions.group.id, ranges, has_peers=len(nodes) > 1)
-
-
-def _holders(
-    state: State, bricks: Bricks, extent: Extent, nodes: Mapping[NodeId, str]
-) -> Iterator[tuple[int, list[NodeId]]]:
-    """Yield offsets within an extent, each with the nodes that store the data from there on."""
-
-    def online(*ids: BrickId) -> list[NodeId]:
-        return [bricks.records()[brick].node for brick in ids if bricks.find(brick) and not bricks.is_suspect(brick)]
-
-    if extent.inline or extent.length < _RANGE_BYTES_MIN or (segment := state.find_segment(extent.segment)) is None:
-        return
-    if is_bucket(segment.bricks[0]):
-        yield 0, [caching_node(segment.id, nodes)]
-    elif segment.protection.k == 1:
-        yield 0, online(*segment.bricks)
-    else:  # compression is taken to be uniform within the segment
-        skipped = 0
-        for part in shard_ranges(extent.at, extent.length, segment.protection.shard_length(segment.length)):
-            if part.length >= _RANGE_BYTES_MIN:
-                yield skipped, online(segment.bricks[part.index])
-            skipped += part.length
+    return Located(
+        inode.changed, state.partitions.group.id, ranges, has_peers=len(nodes) > 1 and bricks.bucket is not None
+    )

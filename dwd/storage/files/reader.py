@@ -21,12 +21,11 @@ from dwd.storage.files.extent_hints import ExtentHints
 from dwd.storage.files.read_locations import caching_node, locate, serving_nodes
 from dwd.storage.files.read_plan import SegmentRead, plan_read
 from dwd.storage.files.scattered_cache import ScatteredCache
-from dwd.storage.files.shard_map import map_shards
 from dwd.storage.files.streams import Streams
 from dwd.storage.segments.bucket_reads import SMALL_BYTES_MAX, is_one_object
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.concurrency import for_each
-from dwd.wire.messages import Locate, Located, MapShards, ReadLocated, ShardMap
+from dwd.wire.messages import Locate, Located, ReadLocated
 
 _ATTEMPTS_MAX = 3  # compaction may remove a segment between the lookup and the read
 _SMALL_READ_BYTES = MIB // 8
@@ -108,12 +107,6 @@ class FileReader:
                     raise
                 await trio.sleep(self._pause_s())
         raise AssertionError
-
-    def map_shards(self, request: MapShards) -> ShardMap:
-        """Tell a local mount where it can read a part of a file by itself, and count what it has read so."""
-        self._segments.counters.bytes_read += request.bytes_read
-        self._segments.counters.bytes_read_directly += request.bytes_read
-        return ShardMap(map_shards(self._state, self._segments.brick_set, request.number, request.offset))
 
     def locate(self, own: NodeId, request: Locate) -> Located:
         """Tell a client-only mount which nodes have a range. Raises NamespaceRefusal."""

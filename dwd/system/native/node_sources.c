@@ -22,7 +22,8 @@ struct link {
 struct node {
     struct node *next;
     struct link *idle; /* the most recently used first */
-    bool is_unreachable, is_wanted;
+    int error;         /* with which its reads are refused, or 0 */
+    bool is_wanted;
     uint32_t port;
     char host[];
 };
@@ -71,6 +72,7 @@ void node_pool_set_context(struct node_pool *pool, SSL_CTX *context)
         pool->context = context;
         pool->generation++;
         for (struct node *node = pool->nodes; node != NULL; node = node->next) {
+            node->error = node->error == EKEYREJECTED ? 0 : node->error;
             trim_node(pool, node, INFINITY);
         }
     }
@@ -104,21 +106,21 @@ static struct node *find_or_add(struct node_pool *pool, const struct source *sou
     return node;
 }
 
-/* Returns the node if it may be used, and takes an idle link to it if there is one. */
-static struct node *take_idle(struct node_pool *pool, const struct source *source, struct link **link)
+/* Finds the node, and takes an idle link to it if there is one. */
+static int take_idle(struct node_pool *pool, const struct source *source, struct node **found, struct link **link)
 {
     pthread_mutex_lock(&pool->mutex);
-    struct node *node = pool->context == NULL ? NULL : find_or_add(pool, source);
+    struct node *node = *found = pool->context == NULL ? NULL : find_or_add(pool, source);
+    int error = node == NULL ? EHOSTDOWN : 0;
     *link = node == NULL ? NULL : node->idle;
     if (*link != NULL) {
         node->idle = (*link)->next;
         pool->idle_count--;
-    } else if (node != NULL && node->is_unreachable) {
+    } else if (node != NULL && (error = node->error) != 0) {
         node->is_wanted = true;
-        node = NULL;
     }
     pthread_mutex_unlock(&pool->mutex);
-    return node;
+    return error;
 }
 
 /* If the link has failed, the node's idle links probably have too. */
@@ -140,10 +142,11 @@ static void return_link(struct node_pool *pool, struct node *node, struct link *
     }
 }
 
-static void set_unreachable(struct node_pool *pool, struct node *node, bool is_unreachable)
+static void record_attempt(struct node_pool *pool, struct node *node, int error)
 {
+    const bool is_refusal = error == EKEYREJECTED || error == EPROTO || error == ECONNRESET || error == EPIPE;
     pthread_mutex_lock(&pool->mutex);
-    node->is_unreachable = is_unreachable;
+    node->error = error == 0 ? 0 : is_refusal ? EKEYREJECTED : EHOSTDOWN;
     pthread_mutex_unlock(&pool->mutex);
 }
 
@@ -160,7 +163,7 @@ static int dial(struct node_pool *pool, struct node *node, double deadline, stru
     pthread_mutex_unlock(&pool->mutex);
     const int error = connection_dial(context, node->host, (int)node->port, deadline, &link->connection);
     SSL_CTX_free(context);
-    set_unreachable(pool, node, error != 0);
+    record_attempt(pool, node, error);
     if (error) {
         free(link);
     } else {
@@ -173,7 +176,7 @@ void node_pool_redial(struct node_pool *pool, double timeout_s)
 {
     pthread_mutex_lock(&pool->mutex);
     for (struct node *node = pool->nodes; node != NULL; node = node->next) {
-        if (node->is_unreachable && node->is_wanted) {
+        if (node->error && node->is_wanted) {
             node->is_wanted = false;
             pthread_mutex_unlock(&pool->mutex);
             struct link *link;
@@ -201,7 +204,7 @@ static int exchange(struct connection *connection, const struct source *source, 
 
 static int error_of(uint32_t status)
 {
-    static const int errors[] = {[READ_REFUSED] = EKEYREJECTED, [READ_NOT_CACHED] = ENODATA, [READ_BUSY] = EBUSY};
+    static const int errors[] = {[READ_REFUSED] = EKEYEXPIRED, [READ_NOT_CACHED] = ENODATA, [READ_BUSY] = EBUSY};
     return status < READ_FAILED ? errors[status] : EREMOTEIO;
 }
 
@@ -209,12 +212,13 @@ int read_from_node(struct node_pool *pool, const struct source *source, size_t o
                    double deadline)
 {
     struct link *link;
-    struct node *node = take_idle(pool, source, &link);
-    if (node == NULL) {
-        return EHOSTDOWN;
+    struct node *node;
+    int error = take_idle(pool, source, &node, &link);
+    if (error) {
+        return error;
     }
     uint32_t status = READ_FAILED;
-    int error = ENOTCONN;
+    error = ENOTCONN;
     if (link != NULL) {
         error = exchange(link->connection, source, offset, length, buffer, deadline, &status);
         return_link(pool, node, link, error != 0);
@@ -223,7 +227,7 @@ int read_from_node(struct node_pool *pool, const struct source *source, size_t o
         error = exchange(link->connection, source, offset, length, buffer, deadline, &status);
         return_link(pool, node, link, error != 0);
         /* A node refuses a certificate only after the client's handshake. A timeout may be the fault of one disk. */
-        set_unreachable(pool, node, error && error != ETIMEDOUT);
+        record_attempt(pool, node, error == ETIMEDOUT ? 0 : error);
     }
     return error ? error : error_of(status);
 }

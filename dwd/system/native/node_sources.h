@@ -37,7 +37,8 @@ void node_pool_redial(struct node_pool *pool, double timeout_s);
  * Fills `buffer`. Returns 0, the errno of the connection, or:
  *
  *   EHOSTDOWN     the node could not be dialed earlier
- *   EKEYREJECTED  the node does not accept the ticket
+ *   EKEYREJECTED  TLS has failed, now or earlier, so a certificate may need renewal
+ *   EKEYEXPIRED   the node does not accept the ticket
  *   ENODATA       its bucket cache lacks the range
  *   EBUSY         it has no room for the read
  *   EREMOTEIO     it could not read the data

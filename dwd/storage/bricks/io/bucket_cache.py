@@ -18,6 +18,7 @@ from typing import Final
 import xxhash
 
 from dwd.codec.buffer_pool import Buffer
+from dwd.codec.stored_names import cache_file_name, cache_seed
 from dwd.model.buckets import CACHE_BLOCK_BYTES
 from dwd.model.segment import Segment
 from dwd.model.units import GIB, KIB, MIB
@@ -41,9 +42,17 @@ class DiskCache:
         self._is_loaded = False
         self._has_failed = False
 
+    def may_have(self, segment: Segment) -> bool:
+        """Return whether a part of a segment may be cached, and count that as a use. This does not block."""
+        try:
+            self._files.move_to_end(cache_file_name(segment))
+        except KeyError:
+            return bool(self.limit) and not self._is_loaded
+        return True
+
     def get(self, segment: Segment, start: int, end: int) -> bytes | None:
         """Return a range of whole blocks if all of them are present and intact."""
-        name = _name(segment)
+        name = cache_file_name(segment)
         if not self.limit or (self._is_loaded and name not in self._files):
             return None
         try:
@@ -65,7 +74,7 @@ class DiskCache:
         """Store a range of whole blocks, if there is space."""
         if len(data) + 2 * _TABLE_BYTES > self.limit:
             return
-        name = _name(segment)
+        name = cache_file_name(segment)
         table = _checksums(name, start, data)
         with self._lock:
             try:
@@ -81,6 +90,7 @@ class DiskCache:
             try:
                 if self._directory.exists():
                     self._free_space(0)
+                self._is_loaded = True
             except OSError as error:
                 self._report(error)
 
@@ -122,16 +132,12 @@ class DiskCache:
             _log.warning("cannot update the cache in %s (%s); reads use the bucket", self._directory, error.strerror)
 
 
-def _name(segment: Segment) -> str:
-    return f"{segment.id:016x}-{segment.digest.hex()}"
-
-
 def _table_offset(start: int) -> int:
     return 8 * (start // CACHE_BLOCK_BYTES)
 
 
 def _checksums(name: str, start: int, data: Buffer) -> bytes:
-    view, seed = memoryview(data), xxhash.xxh3_64_intdigest(name.encode())
+    view, seed = memoryview(data), cache_seed(name)
     offsets = range(0, len(view), CACHE_BLOCK_BYTES)
     sums = [xxhash.xxh3_64_intdigest(view[at : at + CACHE_BLOCK_BYTES], seed ^ (start + at)) for at in offsets]
     return struct.pack(f"<{len(sums)}Q", *sums)

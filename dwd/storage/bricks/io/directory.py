@@ -18,6 +18,7 @@ from typing import Final
 from dwd.codec.blocks import covering_blocks, verify_blocks
 from dwd.codec.buffer_pool import Buffer
 from dwd.codec.shard_header import HEADER_BYTES, ShardHeader, decode_shard_header
+from dwd.codec.stored_names import shard_file_name
 from dwd.codec.superblock import Superblock
 from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
@@ -332,12 +333,13 @@ class BrickDirectory(ShardFiles):
             self._quarantine.expire()
             return device_space(self._path, self._spares.kept_bytes)
 
-    def shard_path(self, segment: SegmentId, index: ShardIndex) -> str:
+    @property
+    def shards_directory(self) -> str:
         """Implement `ShardFiles`."""
-        return f"{self._shards}/{shard_directory(segment % 256)}/{segment:016x}.{index}"
+        return self._shards
 
     def _file(self, segment: SegmentId, index: ShardIndex) -> Path:
-        return self._path / SHARDS / shard_directory(segment % 256) / f"{segment:016x}.{index}"
+        return Path(self._shards, shard_file_name(segment, index))
 
     def _with_location(self, segment: SegmentId, index: ShardIndex, error: CorruptShard | FormatTooNew) -> Exception:
         return type(error)(f"brick {self.id} ({self._path}), shard {segment:016x}.{index}: {error}")
@@ -346,7 +348,7 @@ class BrickDirectory(ShardFiles):
         self, segment: SegmentId, index: ShardIndex, offset: int, length: int, *, wait: bool
     ) -> OpenShard | None:
         """Open a shard for a read of the given range."""
-        path = self.shard_path(segment, index)
+        path = f"{self._shards}/{shard_file_name(segment, index)}"
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC) if wait else open_cached(path)
         if fd is None:
             return None

@@ -45,6 +45,7 @@ from dwd.wire.brick_messages import (
     BRICK_BODY_BYTES_MAX,
     QUARANTINE_SINCE,
     AskSpace,
+    AskTicketKey,
     BrickReply,
     BrickRequest,
     BrickSpaceReply,
@@ -59,6 +60,7 @@ from dwd.wire.brick_messages import (
     ShardBytes,
     ShardNames,
     ShardRestored,
+    TicketKey,
     VerifyShard,
     WriteShard,
     decode_brick_reply,
@@ -439,6 +441,19 @@ class RemoteBrick(OnAnotherNode):
         error = error_type(text)
         error.__cause__ = failure.__cause__
         return error
+
+
+def ask_ticket_key(pool: BrickConnectionPool) -> TicketKey:
+    """Return the ticket key of a node. Blocks. Raises DwError."""
+    connection = pool.borrow(AskTicketKey.brick)
+    try:
+        connection.send(encode_brick(AskTicketKey()), (), _REPLY_TIMEOUT_S)
+        reply = decode_brick_reply(connection.receive(BRICK_BODY_BYTES_MAX, 0, None)[0])
+    finally:
+        pool.give_back(AskTicketKey.brick, connection)
+    if not isinstance(reply, TicketKey):
+        raise BadRequest(f"node {pool.node} sent an unexpected reply: {type(reply).__name__}")
+    return reply
 
 
 def open_remote_brick(pool: BrickConnectionPool, brick: BrickId, uuid: bytes) -> RemoteBrick:

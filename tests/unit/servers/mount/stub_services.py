@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import cast
+from unittest.mock import Mock
 
 import attrs
 import trio
@@ -190,6 +191,7 @@ class Services:
             BoundedStaleness(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
             partitions=no_partitions(),
             auditing=no_auditing(),
+            maps=Mock(),
             data_certificate=DataCertificate,
         )
 

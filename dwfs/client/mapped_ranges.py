@@ -1,0 +1,161 @@
+"""Maps of file ranges, and their reads in threads, for mounts and gateways (ADR 77).
+
+Nothing here is an error to the caller, which reads from the daemon instead. Only the daemon reports damage and
+reconstructs data.
+"""
+
+import errno
+import logging
+import math
+import os
+from functools import cached_property
+from typing import Final, NamedTuple
+
+import trio
+
+from dwd.codec.buffer_pool import STAGED
+from dwd.codec.places import BUCKET_CACHE_LANE, place_length
+from dwd.model.bounded_map import BoundedMap
+from dwd.model.cluster_version import MAPPED_READS
+from dwd.model.errors import DwError
+from dwd.model.ids import InodeNumber
+from dwd.model.inode import Inode
+from dwd.model.partition_ids import partition_of
+from dwd.system.native._native import ExtentMap, PlaceReader
+from dwd.system.runtime.background import run_periodic
+from dwd.system.runtime.place_readers import STALL_S, UPKEEP_S, maintain, new_reader, reads_max
+from dwd.wire.messages import MapReads, ReadMap, ReportReads
+from dwfs.cache.native_policy import slow_lanes
+from dwfs.client.client import Client
+from dwfs.client.replies import expect
+
+_REPORT_S: Final = 0.25  # background work gives way to the reads that the daemon hears of
+_AVOID_S: Final = 10.0
+_HIDDEN_S: Final = 60.0  # for this long after it could not open a brick, the process asks its node for the data
+_UNREACHABLE_S: Final = 60.0
+_VALID_FRACTION: Final = 0.9  # of a ticket's life; the rest allows for the way to the node
+_LANES_MAX: Final = 1024
+_NEW_LATENCY_WEIGHT: Final = 0.25
+
+log = logging.getLogger("dwfs.client")
+
+
+class RangeMap(NamedTuple):
+    """The places of a range of one version of a file."""
+
+    places: ExtentMap
+    valid_s: float  # from the time of the request
+    memory_bytes: int
+
+    @classmethod
+    def of(cls, places: tuple[tuple[int, bytes], ...], valid_s: float) -> "RangeMap":
+        """Build a map. Raises ValueError if a place is invalid."""
+        return cls(ExtentMap(places), valid_s, sum(len(place) for _, place in places))
+
+
+class MappedRanges:
+    """The native reader of one client, and what it has learned about bricks and nodes."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._latencies: BoundedMap[int, float] = BoundedMap(_LANES_MAX)
+        self._reported_at = self._hidden_until = self._unreachable_until = -math.inf
+        self._unreported_bytes = self._partition = 0
+        self._used = trio.Event()
+
+    @cached_property
+    def reader(self) -> PlaceReader:
+        """The reader, which other native threads may share."""
+        return new_reader()
+
+    @cached_property
+    def _threads(self) -> trio.CapacityLimiter:
+        return trio.CapacityLimiter(reads_max())
+
+    @property
+    def has_unreachable_nodes(self) -> bool:
+        """Whether a node that the daemon considers healthy could not be dialed recently."""
+        return trio.current_time() < self._unreachable_until
+
+    async def run(self) -> None:
+        """Maintain the reader from its first use, until cancelled."""
+        await self._used.wait()
+        await run_periodic("native-upkeep", UPKEEP_S, self._maintain)
+
+    async def _maintain(self) -> None:
+        self.review()
+        self.report()
+        await maintain(self.reader)
+
+    async def map(self, inode: Inode, offset: int, length: int) -> RangeMap | None:
+        """Return the map of a range, or None if the file has other contents or the daemon must read most of it."""
+        if self._client.version < MAPPED_READS:
+            return None
+        self._used.set()
+        try:
+            if (identity := await self._client.data_identities.current()) is not None:
+                self.reader.set_context(identity.context)
+            holder, reads_files = identity.holder if identity else b"", trio.current_time() >= self._hidden_until
+            reply = expect(
+                await self._client.call(MapReads(inode.number, offset, length, holder, reads_files)), ReadMap
+            )
+            mapped_bytes = sum(place_length(place) for _, place in reply.places)
+            if (reply.content, reply.size) == (inode.content, inode.size) and 2 * mapped_bytes >= length:
+                return RangeMap.of(reply.places, _VALID_FRACTION * reply.valid_s)
+        except (DwError, ValueError) as error:
+            log.debug("inode %d is not mapped: %s", inode.number, error)
+        return None
+
+    async def read(self, number: InodeNumber, places: ExtentMap, offset: int, length: int) -> memoryview:
+        """Return a range that the map covers, of at most READ_BYTES_MAX. Raises OSError."""
+        buffer = STAGED.lend(length)  # a late thread keeps it
+        try:
+            with trio.move_on_after(STALL_S):
+                await trio.to_thread.run_sync(
+                    self.reader.read_into, places, offset, buffer, limiter=self._threads, abandon_on_cancel=True
+                )
+                self.count(number, length)
+                self.report()
+                return buffer
+        finally:
+            self.review()
+        raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
+
+    def count(self, number: InodeNumber, length: int) -> None:
+        """Record bytes that were read by a file's map."""
+        self._unreported_bytes += length
+        self._partition = partition_of(number)
+
+    def report(self) -> None:
+        """Tell the daemon what has been read, unless it was told recently."""
+        if (
+            self._unreported_bytes
+            and trio.current_time() >= self._reported_at + _REPORT_S
+            and self._client.is_connected
+        ):
+            self._client.request(ReportReads(self._partition, self._unreported_bytes))
+            self._reported_at, self._unreported_bytes = trio.current_time(), 0
+
+    def review(self) -> None:
+        """Act on the errors and latencies since the last call."""
+        self._used.set()
+        for lane, reads, _, seconds, error in self.reader.collect_lanes():
+            if error:
+                self._failed(lane, error)
+            elif lane < BUCKET_CACHE_LANE:
+                before = self._latencies.get(lane, 0.0)
+                self._latencies[lane] = before + _NEW_LATENCY_WEIGHT * (seconds / reads - before)
+        for lane in slow_lanes(self._latencies):
+            del self._latencies[lane]
+            self.reader.avoid(lane, _AVOID_S)
+
+    def _failed(self, lane: int, error: int) -> None:
+        log.debug("a native read in lane %d failed: %s", lane, os.strerror(error))
+        if error == errno.ETIMEDOUT:
+            self.reader.avoid(lane, _AVOID_S)
+        elif error in {errno.EACCES, errno.EPERM}:
+            self._hidden_until = trio.current_time() + _HIDDEN_S
+        elif error == errno.EKEYREJECTED:
+            self._client.data_identities.invalidate()
+        elif error == errno.EHOSTDOWN:
+            self._unreachable_until = trio.current_time() + _UNREACHABLE_S
