@@ -89,7 +89,7 @@ def test_a_remote_mount_shares_the_volume(node: Machine, mount: Mount) -> None:
     values = {row["metric"]: row["value"] for row in node.request("metrics show")["series"]}
     assert values["dwfs_remote_mounts"] == 1
     assert values["dwfs_users"] >= 1
-    wait_until(lambda: uploaded_bytes(node) >= len(content), "the data was not uploaded")
+    wait_until(lambda: uploaded_bytes(node) >= len(content), "the node has counted the uploads")
     assert token not in remote.log + node.log + Path(f"/proc/{remote.pid}/cmdline").read_text()
     dwfs("umount", remote.path)
     assert not node.request("status")["mounts"]

@@ -20,7 +20,7 @@ from tests.harness.data_connections import AUTHORITY, VOLUME, accept, connected,
 _REJECTED = f"Errno {errno.EKEYREJECTED}"
 
 
-def test_bytes_arrive_whatever_the_parts_and_the_reads() -> None:
+def test_bytes_arrive_with_any_sizes_of_parts_and_reads() -> None:
     rng = random.Random(1)
     sizes = (0, 1, 24, 16 * KIB - 1, 16 * KIB, 16 * KIB + 1, 240 * KIB, MIB + 7)
     with ThreadPoolExecutor(1) as pool, connected() as (client, server):
@@ -43,6 +43,15 @@ def test_foreign_and_expired_certificates_are_refused(side: str) -> None:
     for context in (foreign, node_context(is_server=side == "server", issued_ns=10**18)):
         with pytest.raises(OSError, match=_REJECTED), connected(**{side: context}):
             pass
+
+
+def test_a_refused_client_learns_the_cause_even_if_its_send_fails() -> None:
+    expired = node_context(is_server=False, issued_ns=10**18)
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+        pool.submit(accept, listener, node_context(is_server=True))
+        client = Connection.dial(expired, "127.0.0.1", listener.getsockname()[1], math.inf)
+        with pytest.raises(OSError, match=_REJECTED):
+            client.send([bytes(MIB)] * 256, math.inf)
 
 
 def test_only_a_node_passes_as_a_server() -> None:

@@ -16,9 +16,11 @@ from threading import Event
 import pytest
 
 from dwd.model.cluster_version import NEWEST
+from dwd.model.units import MIB
 from dwd.statemachine.schema.commands import FileData
 from dwd.wire import messages as wire
 from tests.cluster.remote_mounts import mount as remote_mount  # noqa: F401 - fixture
+from tests.cluster.remote_mounts import uploaded_bytes
 from tests.cluster.scopes import RawClient, error_of
 from tests.gateway.harness import add_user
 from tests.gateway.permissions import reads
@@ -110,6 +112,15 @@ def test_the_access_rule_for_snapshots_spans_groups(volume, mount, remote_mount)
         (top / name).mkdir(0o700)
     assert not any(reads(*path) for path in paths[::2])
     node.request("snapshot rm", "old", "--yes")
+
+
+def test_a_client_only_mount_uploads_the_data_for_another_group(volume, remote_mount):  # noqa: F811
+    (node, root), content = volume, os.urandom(9 * MIB)
+    remote = remote_mount(node.address, "--token", add_user(node.data, "uploader", 0, "--role", "mount").token)
+    durably(remote.path / "t/a/uploaded", content)
+    assert (root / "t/a/uploaded").read_bytes() == content
+    wait_until(lambda: uploaded_bytes(node) >= len(content) // 2, "the node has counted the uploads")
+    (root / "t/a/uploaded").unlink()
 
 
 def test_a_squashed_token_needs_the_directories_above_a_partition(volume):

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from enum import Enum, auto
 from time import perf_counter
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar, cast
 
 import trio
 
@@ -38,9 +38,19 @@ _REPLY_TIMEOUT_S: Final = 60.0  # per shard; without it a hung disk would block 
 _CALLS_MAX: Final = 32  # awaited calls on up to four cores; further calls queue. Four 4+2 segments need 24.
 _BRICK_CALLS_MAX: Final = 16  # likewise for one disk, including the calls that have stalled
 _STALL_S: Final = 0.5  # after this, a call counts only for its own disk, so that hung disks do not block the others
-_UNBOUNDED: Final = trio.CapacityLimiter(float("inf"))  # for abandonable threads; none is started on a late brick
 
 
+class _NoLimit:
+    """A thread limiter that, unlike an infinite CapacityLimiter, does not cost a turn of the event loop."""
+
+    async def acquire_on_behalf_of(self, _: object) -> None:
+        pass
+
+    def release_on_behalf_of(self, _: object) -> None:
+        pass
+
+
+_UNBOUNDED: Final = cast("trio.CapacityLimiter", _NoLimit())  # for abandonable threads; none starts on a late brick
 UNREADABLE: Final = (CorruptShard, BrickFault, FormatTooNew)  # errors that reading a shard may raise
 
 
@@ -196,8 +206,16 @@ class BrickCalls:
             async with self._bucket_calls:
                 yield
         else:
-            async with self._brick_calls[brick.id], self._calls:
-                yield
+            slots = self._brick_calls[brick.id]
+            try:
+                slots.acquire_nowait()
+            except trio.WouldBlock:
+                await slots.acquire()
+            try:
+                async with self._calls:
+                    yield
+            finally:
+                slots.release()
 
     async def call(self, brick: Brick, function: Callable[[], _T], *, timed: bool = False) -> _T:
         """Run a brick operation in a worker thread. Cancellation abandons the thread.

@@ -9,6 +9,7 @@ While a bucket is in service, every segment is one object in it, and no disk is 
 
 from collections import Counter
 from collections.abc import Collection, Sequence
+from functools import lru_cache
 from time import perf_counter
 from typing import Final
 
@@ -99,6 +100,7 @@ class SegmentWriter:
         self._bricks = bricks
         self._calls = calls
         self._counters = counters
+        self._placer_for = lru_cache(maxsize=2)(ShardPlacer)  # building one costs more than a placement
         self._prober = RemoteBrickProber(bricks)
         # Segments written concurrently share flushes and so finish together. Admitting only half of them keeps encoded
         # segments ready so that the disks never idle (ADR 60). Time queued here does not count toward brick timeouts.
@@ -179,7 +181,7 @@ class SegmentWriter:
                 for candidate in self._bricks.writable(within_reserve=within_reserve, freed=freed)
                 if candidate.brick not in avoided
             ]
-            placer = ShardPlacer(candidates)
+            placer = self._placer_for(tuple(candidates))
             if placer.bricks > required_margin:
                 protection = placer.fitting(self._bricks.in_service.cap(wanted))
                 chosen = placer.place(segment, protection)

@@ -2,13 +2,16 @@
 
 trio's streams yield to the scheduler on every call, even if they need not wait; on a local socket that costs more than
 the transfer. Here a receive yields once, and a send does not yield while the socket accepts data. Data that the socket
-does not accept is queued, and one task sends it when the socket becomes writable.
+does not accept is queued, and one task sends it when the socket becomes writable. A thread receives a large
+payload, so that the event loop does not copy it.
 """
 
+import select
 import socket
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
+from time import monotonic
 from typing import Final
 
 import trio
@@ -18,6 +21,8 @@ from dwd.model.units import MIB
 
 SEND_S_MAX: Final = 30.0  # disconnect a peer that stops reading
 _SEND_BUFFER_BYTES: Final = 4 * MIB  # requested size; with less, a stream's reader and writer stall each other
+_THREAD_BYTES_MIN: Final = 2 * MIB  # copying less costs the event loop no more than a handoff
+_THREAD_S_MAX: Final = 0.05  # then the thread returns what it has, because cancellation waits for it
 _BUFFERS_MAX: Final = 512  # per vectored write; IOV_MAX is 1,024
 
 
@@ -30,6 +35,7 @@ class Channel:
         self._socket.setblocking(False)  # noqa: FBT003 - positional-only API
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._on_drained = on_drained
+        self._threads = trio.CapacityLimiter(1)  # its own, because hung disks can exhaust the default one
         self._queue: deque[Buffer] = deque()
         self._full = trio.Event()  # replaced when the queue is empty again
         self._drained = trio.Event()  # replaced each time a task has to wait for it
@@ -39,10 +45,21 @@ class Channel:
         """Receive into `space` and return the byte count, or 0 at EOF. Raises OSError, ClosedResourceError."""
         while True:
             await trio.lowlevel.wait_readable(self._socket)
+            if len(space) >= _THREAD_BYTES_MIN and (count := await self._receive_in_thread(space)):
+                return count
             try:
                 return self._socket.recv_into(space)
             except BlockingIOError:
                 continue
+
+    async def _receive_in_thread(self, space: memoryview) -> int:
+        """Return the byte count, or 0 if the event loop must try."""
+        try:
+            own = self._socket.dup()  # another task may call close()
+        except OSError:
+            return 0
+        with own:
+            return await trio.to_thread.run_sync(_fill, own, space, limiter=self._threads)
 
     def put(self, *buffers: Buffer) -> None:
         """Queue buffers for the next flush()."""
@@ -100,3 +117,14 @@ class Channel:
         if self._socket.fileno() >= 0:
             trio.lowlevel.notify_closing(self._socket)
             self._socket.close()
+
+
+def _fill(connection: socket.socket, space: memoryview) -> int:
+    """Receive until `space` is full, the stream ends or the time is up, and return the byte count."""
+    filled, poll, deadline = 0, select.poll(), monotonic() + _THREAD_S_MAX
+    poll.register(connection, select.POLLIN)
+    while filled < len(space) and poll.poll(max(0.0, deadline - monotonic()) * 1000):
+        if not (count := connection.recv_into(space[filled:])):
+            break
+        filled += count
+    return filled

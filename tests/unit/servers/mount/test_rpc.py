@@ -36,6 +36,12 @@ from tests.unit.servers.mount.stub_services import (
 _TIMEOUT_S = 5.0  # a connection that never frees capacity would hang forever
 
 
+@pytest.fixture(autouse=True)
+def without_threads(monkeypatch):
+    """Receive payloads in the event loop, because these tests' clock would jump while a thread works."""
+    monkeypatch.setattr("dwd.system.net.channel._THREAD_BYTES_MIN", float("inf"))
+
+
 async def test_reads_waiting_for_freshness_respect_the_in_flight_limits(autojump_clock) -> None:
     """The limit on disk reads holds however many arrive at once, and all get a reply."""
     services = Services()

@@ -10,6 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from dwd.model.ids import NO_BRICK, SegmentId
 from dwd.model.limits import SEGMENT_WRITES_MAX
 from dwd.storage.segments import writer
+from dwd.system.runtime import cores
 from tests.harness.time_limits import HANG_S
 from tests.unit.storage.segments.stored_segments import BYTES, FOUR_TWO, LENGTH, SEGMENT, filled, make_segments, written
 
@@ -66,3 +67,11 @@ async def test_a_queued_write_avoids_a_brick_that_timed_out_meanwhile(
             nursery.start_soon(write, number)
     made[5].write_gate.set()
     assert sum(NO_BRICK in segment.bricks for segment in found) == SEGMENT_WRITES_MAX // 2
+
+
+async def test_more_segments_are_written_at_once_with_more_bricks_and_cores(tmp_path: Path, monkeypatch) -> None:
+    segments, _ = await make_segments(tmp_path, 12)
+    for count, at_once in ((2, 4), (6, 6), (64, 8)):
+        monkeypatch.setattr(cores, "usable_cores", lambda count=count: count)
+        await segments.write(SegmentId(SEGMENT + count), filled(), LENGTH)
+        assert (segments._writer._disk_limiter.total_tokens, segments._writing.total_tokens) == (at_once, 2 * at_once)
