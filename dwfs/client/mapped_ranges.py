@@ -30,7 +30,8 @@ from dwfs.client.client import Client
 from dwfs.client.replies import expect
 
 _REPORT_S: Final = 0.25  # background work gives way to the reads that the daemon hears of
-_AVOID_S: Final = 10.0
+_AVOID_S: Final = (0.25, 30.0)  # a lane that stalls; the time doubles while that recurs
+_SLOW_AVOID_S: Final = 10.0
 _HIDDEN_S: Final = 60.0  # for this long after it could not open a brick, the process asks its node for the data
 _UNREACHABLE_S: Final = 60.0
 _VALID_FRACTION: Final = 0.9  # of a ticket's life; the rest allows for the way to the node
@@ -59,6 +60,7 @@ class MappedRanges:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._latencies: BoundedMap[int, float] = BoundedMap(_LANES_MAX)
+        self._avoided: BoundedMap[int, tuple[float, float]] = BoundedMap(_LANES_MAX)  # until when, and for how long
         self._reported_at = self._hidden_until = self._unreachable_until = -math.inf
         self._unreported_bytes = self._partition = 0
         self._used = trio.Event()
@@ -147,15 +149,22 @@ class MappedRanges:
                 self._latencies[lane] = before + _NEW_LATENCY_WEIGHT * (seconds / reads - before)
         for lane in slow_lanes(self._latencies):
             del self._latencies[lane]
-            self.reader.avoid(lane, _AVOID_S)
+            self.reader.avoid(lane, _SLOW_AVOID_S)
 
     def _failed(self, lane: int, error: int) -> None:
         log.debug("a native read in lane %d failed: %s", lane, os.strerror(error))
         if error == errno.ETIMEDOUT:
-            self.reader.avoid(lane, _AVOID_S)
+            self._avoid(lane)
         elif error in {errno.EACCES, errno.EPERM}:
             self._hidden_until = trio.current_time() + _HIDDEN_S
         elif error == errno.EKEYREJECTED:
             self._client.data_identities.invalidate()
         elif error == errno.EHOSTDOWN:
             self._unreachable_until = trio.current_time() + _UNREACHABLE_S
+
+    def _avoid(self, lane: int) -> None:
+        now, (until, seconds) = trio.current_time(), self._avoided.get(lane, (-math.inf, 0.0))
+        if now >= until:
+            seconds = min(2 * seconds, _AVOID_S[1]) if now < until + _AVOID_S[1] else _AVOID_S[0]
+            self._avoided[lane] = now + seconds, seconds
+            self.reader.avoid(lane, seconds)
