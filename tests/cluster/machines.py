@@ -268,14 +268,14 @@ class Cluster:
         self.machines.append(machine)
         return machine
 
-    def begin(self, count: int, *options: str) -> None:
+    def begin(self, count: int, *options: str, joining: tuple[object, ...] = ()) -> None:
         """Start `count` nodes and wait until all are voters. `options` are passed to `dwd init`."""
         first = self.machine()
         first.init(*options)
         first.serve()
         for _ in range(count - 1):
             machine = self.machine()
-            machine.join(first.token())
+            machine.join(first.token(), *joining)
             machine.launch()  # start them in parallel
         for machine in self.machines[1:]:
             machine.wait_until_listening()

@@ -31,7 +31,8 @@ class RawClient:
     """Sends any request."""
 
     def __init__(self, address, token):
-        self.socket = trio.run(RemoteDialer(RemoteOptions((parse_address(address),), token)).dial)
+        dialer = RemoteDialer(RemoteOptions((parse_address(address),), token))
+        self.socket, self.identity = trio.run(dialer.dial), dialer.identity
         self.socket.settimeout(60)
         self.pushes, self._reader, self._numbers = [], FrameReader(), itertools.count(1, 4)
 

@@ -36,6 +36,7 @@ BRICK_REQUESTS: list[brick.BrickRequest] = [
     brick.QuarantineShard(*SHARD_ADDRESS),
     brick.ListQuarantined(*SHARD_ADDRESS[:2]),
     brick.RestoreShard(*SHARD_ADDRESS, b"d" * 32),
+    brick.AskTicketKey(),
 ]
 BRICK_REPLIES: list[brick.BrickReply] = [
     wire.PeerDone(),
@@ -44,5 +45,6 @@ BRICK_REPLIES: list[brick.BrickReply] = [
     brick.ShardNames(((SegmentId(1 << 40 | 5), ShardIndex(2)),), complete=True),
     brick.BrickSpaceReply(3, 2, 1),
     brick.ShardRestored(is_back=True),
+    brick.TicketKey(b"k" * 32, 1.5, b"/data", {3: b"/brick/shards"}),
 ]
 TRACED = (wire.encode_peer(REQUESTS[0]), brick.encode_brick(BRICK_REQUESTS[2]))

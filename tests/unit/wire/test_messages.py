@@ -146,6 +146,8 @@ REQUESTS += [wire.ClaimJournal(b"o" * 16, 16, True), wire.GetJournalKey(b"o" * 1
 REPLIES += [wire.JournalClaimed(JournalMark(9, 7, 5))]
 REQUESTS += [wire.GetDataCertificate()]
 REPLIES += [wire.DataCertificate(b"cas", b"certificate", b"key")]
+REQUESTS += [wire.MapReads(9, 0, 5, b"h" * 32, True), wire.ReportReads(2, 5)]
+REPLIES += [wire.ReadMap(7, 5, ((0, b"place"),), 30.0)]
 REPLIES += [wire.Fingerprints(7, (b"ab", b""))]
 REPLIES += [wire.Located(7, 2, ((0, 5, "node:7420"),), True)]
 REPLIES += [wire.ShardMap((wire.ShardPlace(0, 5, b"/shard", 7, bytes(32), 4, 1),))]
@@ -192,6 +194,7 @@ def test_encodings_match_the_golden_files() -> None:
     added += (GOLDEN / "mount_messages_v1.24.txt").read_text().splitlines()
     added += (GOLDEN / "mount_messages_v8_journals.txt").read_text().splitlines()
     added += (GOLDEN / "mount_messages_v8_certificates.txt").read_text().splitlines()
+    added += (GOLDEN / "mount_messages_v8_maps.txt").read_text().splitlines()
     for fewer_counters in [line for line in added if line.startswith("Measured")][:-1]:
         assert wire.decode_request(bytes.fromhex(fewer_counters.split()[1])) in REQUESTS
         added.remove(fewer_counters)

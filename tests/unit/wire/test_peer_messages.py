@@ -162,8 +162,8 @@ def test_encodings_match_the_golden_files() -> None:
     lines = [f"{label_of(m)} {wire.encode_peer(m).hex()}" for m in (HELLO, *REQUESTS, *REPLIES, RAFT)]
     lines += [f"{label_of(m)} {brick.encode_brick(m).hex()}" for m in (*BRICK_REQUESTS, *BRICK_REPLIES)]
     lines += [f"Traced {wire.in_envelope(body, CONTEXT).hex()}" for body in TRACED]
-    assert lines == (GOLDEN / "peer_messages_v9.8.txt").read_text().splitlines()
-    for version in ("9", "9.1", "9.2", "9.3", "9.4", "9.5", "9.6", "9.7"):  # they lack fields that were appended later
+    assert lines == (GOLDEN / "peer_messages_v9.9.txt").read_text().splitlines()
+    for version in ("9", "9.1", "9.2", "9.3", "9.4", "9.5", "9.6", "9.7", "9.8"):  # they lack later fields
         for line in set((GOLDEN / f"peer_messages_v{version}.txt").read_text().splitlines()) - set(lines):
             decode = wire.decode_peer_request if "JoinRegion " in line else wire.decode_peer_reply
             decode = brick.decode_brick_reply if "RoomThere " in line else decode
