@@ -83,11 +83,11 @@ def measured(name: str, job: Callable[[], float]) -> Iterator[Row]:
     before, began = _machine_seconds(), time.perf_counter()
     units = job()
     seconds, after = time.perf_counter() - began, _machine_seconds()
-    figures = process_usage.figures(usages, process_usage.sample(), units)
+    metrics = process_usage.metrics(usages, process_usage.sample(), units)
     yield name, units / seconds
     yield name + CPU, 1e6 * (after[0] - before[0]) / units
     yield name + STEAL, 100 * (after[1] - before[1]) / seconds / (os.cpu_count() or 1)
-    yield from ((name + suffix, value) for suffix, value in figures.items())
+    yield from ((name + suffix, value) for suffix, value in metrics.items())
 
 
 def _cold(setting: Setting, name: str, job: Callable[[], float]) -> Iterator[Row]:

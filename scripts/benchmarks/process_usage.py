@@ -44,8 +44,8 @@ def sample() -> dict[int, Usage]:
     return usages
 
 
-def figures(before: Mapping[int, Usage], after: Mapping[int, Usage], units: float) -> dict[str, float]:
-    """Return the figures of a job, by suffix. A process that ended during the job is not counted."""
+def metrics(before: Mapping[int, Usage], after: Mapping[int, Usage], units: float) -> dict[str, float]:
+    """Return the metrics of a job, by suffix. A process that ended during the job is not counted."""
     pairs = [(before.get(pid, Usage(0, 0, 0)), usage) for pid, usage in after.items()]
     found = {
         PROCESSES: 1e6 * sum(new.cpu_s - old.cpu_s for old, new in pairs) / units,

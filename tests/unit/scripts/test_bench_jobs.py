@@ -58,7 +58,7 @@ def test_glusterfs_is_compared_with_the_peers_and_the_encrypted_cluster_with_the
 def test_usage_counts_only_the_time_during_the_job():
     before = {1: Usage(10, 5, 50), 2: Usage(10, 5, 50)}
     after = {1: Usage(14, 6, 60), 2: Usage(15, 7, 70), 3: Usage(1, None, 90)}
-    assert process_usage.figures(before, after, 1e6) == {
+    assert process_usage.metrics(before, after, 1e6) == {
         process_usage.PROCESSES: 10,
         process_usage.LOOPS: 3,
         process_usage.BUSIEST_LOOP: 2,
