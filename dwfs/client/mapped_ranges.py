@@ -23,7 +23,7 @@ from dwd.model.inode import Inode
 from dwd.model.partition_ids import partition_of
 from dwd.system.native._native import ExtentMap, PlaceReader
 from dwd.system.runtime.background import run_periodic
-from dwd.system.runtime.place_readers import STALL_S, UPKEEP_S, maintain, new_reader, reads_max
+from dwd.system.runtime.place_readers import MAINTENANCE_S, STALL_S, maintain, new_reader, reads_max
 from dwd.wire.messages import MapReads, ReadMap, ReportReads
 from dwfs.cache.native_policy import slow_lanes
 from dwfs.client.client import Client
@@ -82,7 +82,7 @@ class MappedRanges:
     async def run(self) -> None:
         """Maintain the reader from its first use, until cancelled."""
         await self._used.wait()
-        await run_periodic("native-upkeep", UPKEEP_S, self._maintain)
+        await run_periodic("native-maintenance", MAINTENANCE_S, self._maintain)
 
     async def _maintain(self) -> None:
         self.review()

@@ -98,9 +98,9 @@ class FileMaps:
         now, window = self._clock(), file.windows.get(index)
         if window is not None and (window.requested is not None or now < window.renew_at):
             return
-        has_room = self._requests < _REQUESTS_MAX and self._memory_bytes < _MEMORY_BYTES_MAX
+        has_capacity = self._requests < _REQUESTS_MAX and self._memory_bytes < _MEMORY_BYTES_MAX
         is_current = self._files.get(file.inode.number) is file and now >= file.paused_until
-        if has_room and is_current and index * WINDOW_BYTES < file.inode.size:
+        if has_capacity and is_current and index * WINDOW_BYTES < file.inode.size:
             window = file.windows.setdefault(index, Window())
             window.requested, window.requested_at = trio.Event(), now
             self._requests += 1

@@ -16,7 +16,7 @@ CONTRACTS: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"][
 
 WIRING: Final = {"__main__", "services", "container", "cli", "daemon", "servers"}
 DRIVERS: Final = {"system.host", "storage.metastore", "system.net", "system.pki"}
-SHARED_WITH_DWFS: Final = {"system.host", "system.runtime", "wire", "statemachine", "codec", "model"}
+SHARED_WITH_DWFS: Final = {"system.host", "system.native", "system.runtime", "wire", "statemachine", "codec", "model"}
 
 # For each contract, pairs of a module and an import that violates the contract if added to that module.
 VIOLATIONS: Final = {
@@ -82,7 +82,7 @@ def test_every_layer_from_ports_down_is_pure() -> None:
 def test_every_other_package_is_a_service() -> None:
     """A new package counts as a service unless it is pure, a driver or wiring."""
     packages = dwd_modules("security", "operations", "storage", "system") | packages_in("monitoring")
-    services = packages - pure_modules() - DRIVERS - WIRING - {"system.runtime"}  # drivers have loops too
+    services = packages - pure_modules() - DRIVERS - WIRING - {"system.runtime", "system.native"}  # drivers use them
     assert set(setting("Cores and drivers", "forbidden_modules")) == {f"dwd.{name}.*" for name in services}
     drivers = {"dwd.**.io", *(f"dwd.{name}" for name in DRIVERS)}
     assert set(setting("Services and servers", "protected_modules")) == drivers

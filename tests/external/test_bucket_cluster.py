@@ -68,7 +68,11 @@ def test_nodes_without_disks_share_one_bucket(url, clusters, mount):  # noqa: F8
     token = add_user(first, "reader")["token"]
     for machine in (second, third):
         verify(mount(machine.address, "--token", token).path, streamed)
-    assert sum(counters(cluster.machines, "dwfs_located_read_bytes_total")) > 200 << 20
+    located, ticketed = (
+        sum(counters(cluster.machines, f"dwfs_{kind}_read_bytes_total")) for kind in ("located", "ticket")
+    )
+    assert located + ticketed > 200 << 20
+    assert ticketed > 0, "the second mount reads the caches natively"
     fetched = sum(counters(cluster.machines, "dwfs_bucket_read_bytes_total"))
     assert fetched < 180 << 20  # the caches combine
 

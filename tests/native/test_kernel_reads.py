@@ -153,8 +153,8 @@ async def test_a_hung_disk_holds_one_thread_and_delays_no_other_brick(kernel):
 async def test_each_request_has_one_outcome_however_it_races_with_python(kernel):
     rng, offsets, ended = random.Random(1), {}, []
 
-    def collect(patience_s):
-        ended.extend(int.from_bytes(returned[0][8:16], "little") for returned in kernel.reads.take_back(patience_s))
+    def collect(timeout_s):
+        ended.extend(int.from_bytes(returned[0][8:16], "little") for returned in kernel.reads.take_back(timeout_s))
         while kernel.has_reply():
             unique, data = kernel.reply()
             assert data == kernel.data[offsets[unique] :][:4096]

@@ -85,7 +85,7 @@ def test_only_the_first_read_waits_for_a_silent_node():
         assert [error_of(reader, places) for _ in range(2)] == [errno.ETIMEDOUT, errno.EHOSTDOWN]
 
 
-async def test_a_node_is_used_again_once_the_upkeep_has_reached_it():
+async def test_a_node_is_used_again_once_the_maintenance_has_reached_it():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         places = (

@@ -473,17 +473,3 @@ def test_two_mounts_fill_one_directory_and_each_name_has_one_creator(two_mounts)
     assert len(first) + len(second) == 297
     for mount in two_mounts:
         assert {path.name: path.read_text() for path in mount.iterdir()} == first | second
-
-
-def test_a_mount_reads_the_bricks_of_its_node(volume):
-    content = os.urandom(40 << 20)
-    (volume.path / "f").write_bytes(content)
-
-    def is_read_directly():
-        with (volume.path / "f").open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            assert file.read() == content
-        series = volume.request("metrics show")["series"]
-        return any(row["value"] for row in series if row["metric"] == "dwfs_direct_read_bytes_total")
-
-    wait_until(is_read_directly, "the daemon counts a direct read", 60)

@@ -47,6 +47,7 @@ from dwd.daemon.wiring.node import Node
 from dwd.daemon.wiring.resources import NodeResources
 from dwd.daemon.wiring.shared import build_shared
 from dwd.model.scope import Scope
+from dwd.monitoring.native_reads import native_read_rows
 from dwd.monitoring.sources import MonitoringSource
 from dwd.partitions.controller import Controller
 from dwd.partitions.survey import Survey
@@ -184,7 +185,11 @@ def connect(resources: NodeResources, hooks: Hooks, ownership: Ownership | None)
     features += [
         copies.connect(locations, metadata, garbage, groups, shared.partition_paths, resources.bucket_guard),
         partitioning,
-        Feature(monitoring=MonitoringSource(readings=peering.readings)),
+        Feature(
+            monitoring=MonitoringSource(
+                readings=peering.readings, rows=lambda: native_read_rows(files.mounts.measures.counters())
+            )
+        ),
         *users_wiring.connect(peering, files, users, admin.rejections, trail, enroll, routing),
         backup.connect_suspended(locations, metadata, users, trail),
         alerts.connect(data_dir, locations, resources.key, peering, consensus, metadata, segments, mounts, admin),

@@ -3,7 +3,7 @@
 import errno
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 from msgspec.structs import replace
@@ -44,6 +44,7 @@ from dwd.storage.files.mounts import Mount
 from dwd.wire import messages as wire
 from dwd.wire.checks import check_request
 
+_Report: TypeAlias = wire.ReportReads | wire.Release | wire.Recalled | wire.Measured | wire.Spans | wire.Flushed
 _LOCKING: Final = frozenset({PutLocks, RenewLocks})
 _REMOVING_PARTITIONS: Final = frozenset({RemovePartitionRoot, RemovePartitionStub})
 
@@ -184,9 +185,6 @@ class SessionHandler(Handler):
                 self._responder.reply(correlation, wire.ShardMap(()))
             case wire.MapReads():
                 self.reads.start(incoming, partial(self._map_reads, correlation, request))
-            case wire.ReportReads(bytes_read=bytes_read):
-                services.maps.count(bytes_read)
-                self._responder.reply(correlation, wire.Acknowledged())
             case wire.Renew():
                 self._responder.reply(correlation, lease_status(services, mount.session))
             case wire.GetLock(number=number, wanted=wanted):
@@ -194,17 +192,10 @@ class SessionHandler(Handler):
                 self._responder.reply(correlation, wire.LockFound(next((lock for _, lock in conflicts), None)))
             case wire.Barrier():
                 services.files.sync(InodeNumber(request.number), _Pending(self, incoming, mount.session))
-            case wire.Release(numbers=numbers):
-                services.orphans.release(mount.session, numbers)
-                self._responder.reply(correlation, wire.Acknowledged())
-            case wire.Recalled():
-                mount.recalled.set()
-                self._responder.reply(correlation, wire.Acknowledged())
-            case wire.Measured():
-                services.mounts.measures.record(mount.session, mount.label, request, is_resumed=mount.is_resumed)
-                self._responder.reply(correlation, wire.Acknowledged())
-            case wire.Spans(spans=spans, dropped=dropped):
-                services.tracing.record_mount_spans(mount.label, spans, dropped)
+            case (
+                wire.ReportReads() | wire.Release() | wire.Recalled() | wire.Measured() | wire.Spans() | wire.Flushed()
+            ):
+                self._take_report(request, mount)
                 self._responder.reply(correlation, wire.Acknowledged())
             case wire.Goodbye():
                 self._responder.start(incoming, self._goodbye(mount))
@@ -217,15 +208,28 @@ class SessionHandler(Handler):
                 self._responder.reply(correlation, wire.Value(key))
             case wire.GetDataCertificate():
                 self._responder.reply(correlation, self._authorizer.data_certificate())
-            case wire.Flushed(number=number):
-                mount.flushed = number
-                self._responder.reply(correlation, wire.Acknowledged())
             case wire.GetPartitionMap(start=start):
                 self._responder.reply(correlation, self._authorizer.partition_map(start))
             case wire.Hello() | wire.OpenSnapshot() | wire.OpenGroup() | wire.Confine() | wire.Identify():
                 raise BadRequest("duplicate Hello")
             case _:
                 self._responder.reply(correlation, self._mark_cacheable(reply_to(services, state, request), mount))
+
+    def _take_report(self, request: _Report, mount: Mount) -> None:
+        services = self._services
+        match request:
+            case wire.ReportReads(bytes_read=bytes_read):
+                services.maps.count(bytes_read)
+            case wire.Release(numbers=numbers):
+                services.orphans.release(mount.session, numbers)
+            case wire.Recalled():
+                mount.recalled.set()
+            case wire.Measured():
+                services.mounts.measures.record(mount.session, mount.label, request, is_resumed=mount.is_resumed)
+            case wire.Spans(spans=spans, dropped=dropped):
+                services.tracing.record_mount_spans(mount.label, spans, dropped)
+            case wire.Flushed(number=number):
+                mount.flushed = number
 
     def _locate(self, request: wire.Locate) -> wire.Located:
         located = self._services.reader.locate(self._services.mounts.node, request)

@@ -17,7 +17,7 @@ from dwd.model.ids import BrickId
 from dwd.servers.peer.ports import DataCredentials
 from dwd.system.native._native import Connection, ReadServer
 from dwd.system.runtime.background import run_periodic
-from dwd.system.runtime.place_readers import UPKEEP_S, maintain, new_reader
+from dwd.system.runtime.place_readers import MAINTENANCE_S, maintain, new_reader
 from dwd.wire import metrics_node
 from dwd.wire.brick_messages import TicketKey
 from dwd.wire.metric import Reading
@@ -43,7 +43,7 @@ class TicketServer:
 
     async def run(self) -> None:
         """Replace the key and free idle buffers, until cancelled."""
-        await run_periodic("ticket-upkeep", UPKEEP_S, self._maintain)
+        await run_periodic("ticket-maintenance", MAINTENANCE_S, self._maintain)
 
     async def _maintain(self) -> None:
         if monotonic() >= self._keyed_at + _KEY_S:

@@ -390,11 +390,11 @@ void kernel_reads_unlock_grants(struct kernel_reads *reads)
     pthread_mutex_unlock(&reads->mutex);
 }
 
-size_t kernel_reads_take_back(struct kernel_reads *reads, double patience_s, struct returned_read *returned)
+size_t kernel_reads_take_back(struct kernel_reads *reads, double timeout_s, struct returned_read *returned)
 {
     size_t count = 0;
     pthread_mutex_lock(&reads->mutex);
-    const double overdue = monotonic_now() - patience_s;
+    const double overdue = monotonic_now() - timeout_s;
     while (!TAILQ_EMPTY(&reads->failed)) {
         returned[count++] = take_first(reads, &reads->failed);
     }

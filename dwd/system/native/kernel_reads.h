@@ -39,8 +39,8 @@ struct read_offer *kernel_reads_offer(struct kernel_reads *reads);
 struct grants *kernel_reads_lock_grants(struct kernel_reads *reads);
 void kernel_reads_unlock_grants(struct kernel_reads *reads);
 
-/* Fills an array of JOBS_MAX with the reads that have failed or are slower than `patience_s`; returns their number. */
-size_t kernel_reads_take_back(struct kernel_reads *reads, double patience_s, struct returned_read *returned);
+/* Fills an array of JOBS_MAX with the reads that have failed or are slower than `timeout_s`; returns their number. */
+size_t kernel_reads_take_back(struct kernel_reads *reads, double timeout_s, struct returned_read *returned);
 
 /* Returns the number of accepted requests that have been neither answered nor taken back. */
 int kernel_reads_pending(struct kernel_reads *reads);

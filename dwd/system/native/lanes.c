@@ -53,7 +53,7 @@ static bool is_stalled(const struct lanes *lanes, const struct lane *lane, doubl
     return lane->running > 0 && now >= lane->progressed_at + lanes->stall_s;
 }
 
-static bool wait_for_room(struct lanes *lanes, struct lane *lane, int width, double deadline)
+static bool wait_for_capacity(struct lanes *lanes, struct lane *lane, int width, double deadline)
 {
     for (;;) {
         const double now = monotonic_now(), stalls_at = lane->progressed_at + lanes->stall_s;
@@ -73,12 +73,13 @@ struct lane *lane_enter(struct lanes *lanes, uint64_t id, bool is_small, double 
 {
     pthread_mutex_lock(&lanes->mutex);
     struct lane *lane = find_or_add(lanes, id);
-    const bool has_room = lane && wait_for_room(lanes, lane, is_small ? lanes->width : lanes->width / 2, deadline);
-    if (has_room && lane->running++ == 0) {
+    const bool has_capacity =
+        lane && wait_for_capacity(lanes, lane, is_small ? lanes->width : lanes->width / 2, deadline);
+    if (has_capacity && lane->running++ == 0) {
         lane->progressed_at = monotonic_now();
     }
     pthread_mutex_unlock(&lanes->mutex);
-    return has_room ? lane : NULL;
+    return has_capacity ? lane : NULL;
 }
 
 void lane_leave(struct lanes *lanes, struct lane *lane, size_t bytes, double began, int error)

@@ -32,7 +32,7 @@ struct lanes {
 void lanes_init(struct lanes *lanes, int width, double stall_s);
 void lanes_destroy(struct lanes *lanes);
 
-/* Waits for room, and returns the lane, or NULL if it is avoided or stalled or the deadline passes. */
+/* Waits for capacity, and returns the lane, or NULL if it is avoided or stalled or the deadline passes. */
 struct lane *lane_enter(struct lanes *lanes, uint64_t id, bool is_small, double deadline);
 void lane_leave(struct lanes *lanes, struct lane *lane, size_t bytes, double began, int error);
 

@@ -40,7 +40,7 @@ void node_pool_redial(struct node_pool *pool, double timeout_s);
  *   EKEYREJECTED  TLS has failed, now or earlier, so a certificate may need renewal
  *   EKEYEXPIRED   the node does not accept the ticket
  *   ENODATA       its bucket cache lacks the range
- *   EBUSY         it has no room for the read
+ *   EBUSY         it has no capacity for the read
  *   EREMOTEIO     it could not read the data
  */
 int read_from_node(struct node_pool *pool, const struct source *source, size_t offset, size_t length, uint8_t *buffer,

@@ -40,7 +40,7 @@ void end_read(struct read *read);
 
 /*
  * Reads and verifies up to READ_BYTES_MAX of a place. `data` then points to `target`, or to the workspace's `stored` if
- * that saves a copy. Returns 0, an errno of the source, EBUSY if its lane has no room, or ERANGE.
+ * that saves a copy. Returns 0, an errno of the source, EBUSY if its lane has no capacity, or ERANGE.
  */
 int read_place(const struct read *read, const struct place *place, size_t offset, size_t length, uint8_t *target,
                const uint8_t **data);

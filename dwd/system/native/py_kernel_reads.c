@@ -127,12 +127,12 @@ static PyObject *py_collect(PyObject *object, PyObject *arguments)
 
 static PyObject *py_take_back(PyObject *object, PyObject *arguments)
 {
-    double patience_s;
-    if (!PyArg_ParseTuple(arguments, "d", &patience_s)) {
+    double timeout_s;
+    if (!PyArg_ParseTuple(arguments, "d", &timeout_s)) {
         return NULL;
     }
     struct returned_read returned[JOBS_MAX];
-    const size_t count = kernel_reads_take_back(reads_of(object), patience_s, returned);
+    const size_t count = kernel_reads_take_back(reads_of(object), timeout_s, returned);
     PyObject *list = PyList_New(0);
     for (const struct returned_read *read = returned; list && read < returned + count; read++) {
         list = appended(list, Py_BuildValue("y#KKi", read->request, (Py_ssize_t)sizeof read->request, read->handle,

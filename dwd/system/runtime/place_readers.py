@@ -1,4 +1,4 @@
-"""The limits of a process's native reads, which scale with its cores, and their upkeep."""
+"""The limits of a process's native reads, which scale with its cores, and their maintenance."""
 
 from typing import Final
 
@@ -8,7 +8,7 @@ from dwd.system.native._native import PlaceReader
 from dwd.system.runtime.cores import usable_cores
 
 STALL_S: Final = 0.5  # a read that takes longer goes to the daemon, which can reconstruct the data
-UPKEEP_S: Final = 5.0
+MAINTENANCE_S: Final = 5.0
 _TIMEOUT_S: Final = 5.0
 _IDLE_S: Final = 10.0  # then buffers are freed and connections closed
 _READS_PER_CORE: Final = 8
@@ -27,5 +27,5 @@ def new_reader() -> PlaceReader:
 
 
 async def maintain(reader: PlaceReader) -> None:
-    """Free what is idle, and dial the nodes that were unreachable. Call this every UPKEEP_S."""
+    """Free what is idle, and dial the nodes that were unreachable. Call this every MAINTENANCE_S."""
     await trio.to_thread.run_sync(reader.maintain, _IDLE_S, abandon_on_cancel=True)

@@ -16,6 +16,7 @@ from dwd.wire import messages as wire
 from tests.cluster.remote_mounts import mount  # noqa: F401  fixture
 from tests.cluster.scopes import FILE, RawClient, assert_refused, error_of, populate, queries_about
 from tests.gateway.harness import add_user
+from tests.mount.native_reads import uncached, until_native
 from tests.mount.volume import durably, dwfs, run, wait_until
 from tests.partitions.volumes import digests, fill, groups_of, partitioned
 from tests.regions.conftest import sites  # noqa: F401  fixture
@@ -111,6 +112,15 @@ def test_a_new_file_is_readable_through_the_descriptor_that_created_it(ward):
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             assert os.pread(file.fileno(), len(content), 0) == content
     assert [action for action, _ in actions(ward)] == ["create", "resume"] * 2
+
+
+def test_the_end_of_a_grant_stops_native_reads(ward):
+    durably(ward.path / "ward/scan", os.urandom(2 << 20))
+    with uncached(ward.path / "ward/scan") as pread:
+        until_native(ward.path, pread)
+        ward.request("compliance revoke", "doctor")
+        with pytest.raises(PermissionError):
+            pread(0, 4096)
 
 
 def test_the_end_of_a_grant_stops_opens_changes_and_cached_reads(ward):

@@ -7,7 +7,7 @@ import { since } from "./figures.js";
 const AREAS = [
   [/^job /, "protection"],
   [/^(quota |anomaly in |(users|snapshots)$|\w+ objective )/, null], // these have lists of their own
-  [/^(bucket |migration |(defragmentation|load balancing|SQL catalog|log in PostgreSQL|standbys|upgrade)$)/, "services"],
+  [/^(bucket |migration |(defragmentation|native reads|load balancing|SQL catalog|log in PostgreSQL|standbys|upgrade)$)/, "services"],
   [/^users in region /, "replication"],
   [/^alert receiver /, "receivers"],
   [/^(audit|retention|profiles of |(encryption|security audit|vulnerability scan|\w+ profile)$)/, "security"],
