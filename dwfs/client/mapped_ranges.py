@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from dwd.codec.buffer_pool import STAGED
+from dwd.codec.buffer_pool import STAGED, uncleared
 from dwd.codec.places import BUCKET_CACHE_LANE, place_length
 from dwd.model.bounded_map import BoundedMap
 from dwd.model.cluster_version import MAPPED_READS
@@ -21,6 +21,7 @@ from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.partition_ids import partition_of
+from dwd.model.units import MIB
 from dwd.system.native._native import ExtentMap, PlaceReader
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.place_readers import MAINTENANCE_S, STALL_S, maintain, new_reader, reads_max
@@ -35,6 +36,7 @@ _SLOW_AVOID_S: Final = 10.0
 _HIDDEN_S: Final = 60.0  # for this long after it could not open a brick, the process asks its node for the data
 _UNREACHABLE_S: Final = 60.0
 _VALID_FRACTION: Final = 0.9  # of a ticket's life; the rest allows for the way to the node
+_POOLED_BYTES_MIN: Final = MIB  # a shorter read would hold a much larger buffer
 _LANES_MAX: Final = 1024
 _NEW_LATENCY_WEIGHT: Final = 0.25
 
@@ -89,18 +91,23 @@ class MappedRanges:
         self.report()
         await maintain(self.reader)
 
-    async def map(self, inode: Inode, offset: int, length: int) -> RangeMap | None:
-        """Return the map of a range, or None if the file has other contents or the daemon must read most of it."""
+    async def credentials(self) -> tuple[bytes, bool]:
+        """Prepare the reader, and return the fields `holder` and `reads_files` of a request for a map."""
+        self._used.set()
+        if (identity := await self._client.data_identities.current()) is not None:
+            self.reader.set_context(identity.context)
+        return identity.holder if identity else b"", trio.current_time() >= self._hidden_until
+
+    async def map(self, inode: Inode, offset: int, length: int, client: Client | None = None) -> RangeMap | None:
+        """Return the map of a range, or None if the file has other contents or the daemon must read most of it.
+
+        `client` is the session that has the file, if it is another one, such as that of a snapshot.
+        """
         if self._client.version < MAPPED_READS:
             return None
-        self._used.set()
         try:
-            if (identity := await self._client.data_identities.current()) is not None:
-                self.reader.set_context(identity.context)
-            holder, reads_files = identity.holder if identity else b"", trio.current_time() >= self._hidden_until
-            reply = expect(
-                await self._client.call(MapReads(inode.number, offset, length, holder, reads_files)), ReadMap
-            )
+            request = MapReads(inode.number, offset, length, *await self.credentials())
+            reply = expect(await (client or self._client).call(request), ReadMap)
             mapped_bytes = sum(place_length(place) for _, place in reply.places)
             if (reply.content, reply.size) == (inode.content, inode.size) and 2 * mapped_bytes >= length:
                 return RangeMap.of(reply.places, _VALID_FRACTION * reply.valid_s)
@@ -110,7 +117,8 @@ class MappedRanges:
 
     async def read(self, number: InodeNumber, places: ExtentMap, offset: int, length: int) -> memoryview:
         """Return a range that the map covers, of at most READ_BYTES_MAX. Raises OSError."""
-        buffer = STAGED.lend(length)  # a late thread keeps it
+        # a late thread keeps the buffer
+        buffer = STAGED.lend(length) if length >= _POOLED_BYTES_MIN else memoryview(uncleared(length))
         try:
             with trio.move_on_after(STALL_S):
                 await trio.to_thread.run_sync(

@@ -19,7 +19,7 @@ from dwd.model.units import MIB
 from dwd.system.native._native import ExtentMap
 from dwd.system.runtime.place_readers import STALL_S
 from dwfs.cache.native_policy import WINDOW_BYTES
-from dwfs.client.mapped_ranges import RangeMap
+from dwfs.client.mapped_ranges import MappedRanges, RangeMap
 
 _MEMORY_BYTES_MAX: Final = 32 * MIB  # then no map is requested until others expire; enough for 250 GiB of streams
 _COUNTED_WINDOWS_MAX: Final = 1024
@@ -132,6 +132,18 @@ class FileMaps:
             with trio.move_on_after(max(0, window.requested_at + STALL_S - self._clock())):
                 await window.requested.wait()
         return self.current(file, index)
+
+    async def read(self, ranges: MappedRanges, file: MappedFile, offset: int, length: int) -> memoryview | None:
+        """Read a range by the map of its window. Return None if the daemon must read it."""
+        index = offset // WINDOW_BYTES
+        self.want(file, index)
+        places = await self.wait_for(file, index)
+        if places is not None and places.covers(offset, length):
+            try:
+                return await ranges.read(file.inode.number, places, offset, length)
+            except OSError as error:
+                self.failed(file, index, error.errno)
+        return None
 
     async def _request(self, file: MappedFile, index: int, window: Window, requested: trio.Event) -> None:
         start = index * WINDOW_BYTES

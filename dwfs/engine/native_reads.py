@@ -122,14 +122,9 @@ class NativeReads:
     async def read(self, inode: Inode, offset: int, length: int) -> Buffer:
         """Read a range of an open file by its map if possible, and else from the daemon. Raises as `Client.read`."""
         if length >= STREAM_BYTES_MIN and self._is_mappable(inode):
-            file, index = self._file(self._stored, inode), offset // WINDOW_BYTES
-            self._stored.want(file, index)
-            places = await self._stored.wait_for(file, index)
-            if places is not None and places.covers(offset, length):
-                try:
-                    return await self.ranges.read(inode.number, places, offset, length)
-                except OSError as error:
-                    self._stored.failed(file, index, error.errno)
+            data = await self._stored.read(self.ranges, self._file(self._stored, inode), offset, length)
+            if data is not None:
+                return data
         return await self._client.read(inode.number, offset, length)
 
     def request(self, inode: Inode, offset: int, length: int) -> Call:

@@ -10,7 +10,7 @@ import os
 import stat
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
 from typing import Final
 
 import attrs
@@ -21,7 +21,6 @@ from dwd.model.identity import Identity
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import DIRECTORY_PAGE_ENTRIES_MAX, INLINE_BYTES_MAX
-from dwd.model.units import MIB
 from dwd.model.upload_names import is_upload_area
 from dwd.model.validation import PATH_DEPTH_MAX, InvalidInput, Reason, VolumePath
 from dwd.statemachine.namespace.acl import ACCESS, DEFAULT, Acl, decode_acl, permits
@@ -48,12 +47,10 @@ from dwfs.engine.metrics import Traffic
 from dwfs.gateway.core.creation import DEFAULT_MODE, ModeRequest, creation_mode
 from dwfs.gateway.core.permissions import may_follow, sticky_bit_permits
 from dwfs.gateway.quota_waits import QuotaWaits
+from dwfs.gateway.range_reader import RangeReader
 
 _SYMLINKS_MAX: Final = 40  # per path, as on Linux
 _RESOLVE_ATTEMPTS: Final = 8
-_READ_BYTES: Final = 2 * MIB
-_READ_AHEAD: Final = 3  # requests in flight for one download
-_READS_MAX: Final = 32  # in flight for all downloads; beyond this, each has only one
 _QUERIES_AT_ONCE: Final = 128  # fewer than the daemon lets wait for leases
 _NOT_NAMES: Final = frozenset({b"", b".", b".."})
 _GONE: Final = frozenset({errno.ENOENT, errno.ENODATA, errno.ESTALE})
@@ -91,14 +88,14 @@ class Location:
 class FileSystem:
     """The files of a volume or snapshot, through one session."""
 
-    def __init__(self, client: Client, engine: Engine, *, private_buckets: bool = False) -> None:
+    def __init__(self, client: Client, engine: Engine, reader: RangeReader, *, private_buckets: bool = False) -> None:
         self.client: Final = client
         self.engine: Final = engine
+        self.reader: Final = reader
         self.traffic: Final = Traffic()
         self.quota_waits: Final = QuotaWaits()
         self._namespace = engine.namespace
         self._private_buckets = private_buckets
-        self._reads = 0
 
     # Paths and permissions
 
@@ -221,30 +218,20 @@ class FileSystem:
 
     async def read(self, inode: Inode, span: range, prefetch: Call | None = None) -> AsyncGenerator[memoryview, None]:
         """Yield a range of a held file, as it was when `inode` was read. Raises FileChanged."""
-        start, position, calls = span.start, span.start, deque[tuple[int, Call]]()
         if prefetch is not None and span == range(inode.size):
-            calls.append((inode.size, prefetch))
-            self._reads += 1
-            start = span.stop
-        try:
-            while start < span.stop or calls:
-                while start < span.stop and (not calls or (len(calls) < _READ_AHEAD and self._reads < _READS_MAX)):
-                    length = min(_READ_BYTES, span.stop - start)
-                    calls.append((length, self.client.request(Read(inode.number, start, length))))
-                    self._reads += 1
-                    start += length
-                length, call = calls[0]
-                await self.client.wait_for_reply(call)
-                if len(call.payload) < length:
-                    raise FileChanged
-                await self.require_unchanged(inode, range(position, position + length))
-                position += length
-                self.traffic.read += length
-                yield call.payload
-                calls.popleft()
-                self._reads -= 1
-        finally:
-            self._reads -= len(calls)
+            await self.client.wait_for_reply(prefetch)
+            yield await self._verified(inode, span, prefetch.payload)
+            return
+        async with aclosing(self.reader.read(inode, span)) as pieces:
+            async for piece, data in pieces:
+                yield await self._verified(inode, piece, data)
+
+    async def _verified(self, inode: Inode, span: range, data: memoryview) -> memoryview:
+        if len(data) < len(span):
+            raise FileChanged
+        await self.require_unchanged(inode, span)
+        self.traffic.read += len(span)
+        return data
 
     async def require_unchanged(self, inode: Inode, span: range) -> None:
         """Raise FileChanged unless a range of a held file has had the same bytes since `inode` was read."""

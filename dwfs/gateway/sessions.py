@@ -35,8 +35,10 @@ from dwfs.engine.leases import boot_clock
 from dwfs.engine.listener import Listener
 from dwfs.engine.metrics import Meter
 from dwfs.engine.metrics_push import Reporter
+from dwfs.gateway.core.read_budget import ReadBudget
 from dwfs.gateway.filesystem import FileSystem
 from dwfs.gateway.options import GatewayOptions
+from dwfs.gateway.range_reader import RangeReader
 from dwfs.gateway.snapshot_files import SnapshotFileSystem
 
 SNAPSHOT_READERS_MAX: Final = 64
@@ -82,6 +84,7 @@ class Sessions:
         self._nursery: trio.Nursery | None = None
         self._current: _Session | None = None
         self._snapshot_readers = 0
+        self._read_budget = ReadBudget()
         self._stopping = trio.CancelScope()
 
     @property
@@ -168,14 +171,17 @@ class Sessions:
         return session
 
     async def _run_session(self, snapshot: str | None, task_status: trio.TaskStatus[_Session]) -> None:
-        session = _Session(self._assemble(snapshot))
-        client, engine = session.files.client, session.files.engine
         async with trio.open_nursery() as nursery:
+            session = _Session(self._assemble(snapshot, nursery))
+            client, engine, ranges = session.files.client, session.files.engine, session.files.reader.ranges
             await nursery.start(client.run)
             await engine.start(nursery)
-            reporter = Reporter(client, engine.dirty, session.files.traffic, engine.lost_and_found, session.meters)
+            reporter = Reporter(
+                client, engine.dirty, session.files.traffic, engine.lost_and_found, session.meters, ranges=ranges
+            )
             if snapshot is None:
                 nursery.start_soon(reporter.run)
+                nursery.start_soon(ranges.run)
             task_status.started(session)
             await session.retired.wait()
             while session.requests:  # noqa: ASYNC110  only after a session was replaced
@@ -189,7 +195,7 @@ class Sessions:
                         log.warning("the session could not be closed and will expire: %s", error)
             nursery.cancel_scope.cancel()
 
-    def _assemble(self, snapshot: str | None) -> FileSystem:
+    def _assemble(self, snapshot: str | None, nursery: trio.Nursery) -> FileSystem:
         listener = Listener(Coherence(Leases(boot_clock)), References(), _no_kernel, _no_kernel)
         options = ClientOptions(
             path=self._data / SOCKET_NAME,
@@ -203,4 +209,5 @@ class Sessions:
         client = RoutingClient(options, listener, _NeverWaits())
         mount_options = self._options if snapshot is None else attrs.evolve(self._options, read_only=True)
         engine = Engine(client, listener, mount_options, WaitRegistry(client.silence), _no_kernel)
-        return FileSystem(client, engine, private_buckets=self._private_buckets)
+        reader = RangeReader(client, engine.native.ranges, self._read_budget, nursery)
+        return FileSystem(client, engine, reader, private_buckets=self._private_buckets)

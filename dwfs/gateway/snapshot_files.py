@@ -1,5 +1,7 @@
 """Access to the files of a snapshot, under the rule of dwd.statemachine.namespace.old_access."""
 
+import attrs
+
 from dwd.model.identity import Identity
 from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
@@ -13,7 +15,8 @@ class SnapshotFileSystem(FileSystem):
     """The files of a snapshot, for one request. Resolving a path checks its earlier permissions."""
 
     def __init__(self, snapshot: FileSystem, volume: FileSystem) -> None:
-        super().__init__(snapshot.client, snapshot.engine)
+        reader = attrs.evolve(snapshot.reader, ranges=volume.reader.ranges)  # whose connections outlive the request
+        super().__init__(snapshot.client, snapshot.engine, reader)
         self._current = volume.engine.namespace
         self._paths: dict[InodeNumber, OldPath] = {}
 
