@@ -44,7 +44,7 @@ TRASH_RECOUNTS: Final = 8  # RecountTrash
 TERM_MARKS: Final = 8  # each leader logs a random id, by which old copies of a cluster or region are recognized
 LOCAL_JOURNALS: Final = 8  # MarkJournal, MarkedBatch, ClaimJournal and GetJournalKey
 DATA_CERTIFICATES: Final = 8  # GetDataCertificate
-MAPPED_READS: Final = 8  # MapReads, ReportReads and AskTicketKey
+MAPPED_READS: Final = 8  # MapReads, MapNeighbors, ReportReads and AskTicketKey
 NEWEST: Final = 8
 
 # What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.

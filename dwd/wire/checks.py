@@ -83,6 +83,7 @@ from dwd.wire.messages import (
     ListSnapshots,
     ListXattrs,
     Lookup,
+    MapNeighbors,
     MapReads,
     MapShards,
     MarkedBatch,
@@ -159,7 +160,7 @@ def check_request(request: Request) -> None:  # noqa: C901, PLR0912, PLR0915 - o
             _within("inode", request.number, 0, _NUMBER_MAX)
             _within("offset", request.offset, 0, _NUMBER_MAX)
             _within("length", request.length, 0, READ_BYTES_MAX)
-        case MapReads() | MapShards() | ReportReads():
+        case MapReads() | MapNeighbors() | MapShards() | ReportReads():
             _check_map(request)
         case ReadTree():
             _within("number of roots", 1 + len(request.others), 1, TREE_ROOTS_MAX)
@@ -252,12 +253,14 @@ def _check_measured(request: Measured) -> None:
     _check_seconds(counters.cpu_s)
 
 
-def _check_map(request: MapReads | MapShards | ReportReads) -> None:
+def _check_map(request: MapReads | MapNeighbors | MapShards | ReportReads) -> None:
     if not isinstance(request, ReportReads):
         _within("inode", request.number, 0, _NUMBER_MAX)
+    if isinstance(request, MapReads | MapShards):
         _within("offset", request.offset, 0, FILE_BYTES_MAX)
     if isinstance(request, MapReads):
         _within("length", request.length, 1, MAP_BYTES_MAX)
+    if isinstance(request, MapReads | MapNeighbors):
         _within("bytes of the holder:", len(request.holder), 0, HOLDER_BYTES)
     else:
         _within("bytes:", request.bytes_read, 0, _REPORTED_BYTES_MAX)

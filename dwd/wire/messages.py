@@ -169,6 +169,13 @@ class MapReads(msgspec.Struct, frozen=True, array_like=True, tag=140):
     reads_files: bool  # the sender can open the shard files of its own host
 
 
+class MapNeighbors(ReadNeighbors, frozen=True, array_like=True, tag=143):
+    """ReadNeighbors for native threads. Reply: NeighborMap, or Neighbors if they have no map. Requires version 8."""
+
+    holder: bytes  # both as in MapReads
+    reads_files: bool
+
+
 class ReportReads(msgspec.Struct, frozen=True, array_like=True, tag=141):
     """Count bytes that were read by maps, so that repairs give way. Reply: Acknowledged. Requires version 8."""
 
@@ -545,6 +552,7 @@ Request: TypeAlias = (
     | GetAccess
     | MapShards
     | MapReads
+    | MapNeighbors
     | ReportReads
     | Locate
     | ReadLocated
@@ -648,6 +656,13 @@ class ReadMap(msgspec.Struct, frozen=True, array_like=True, tag=142):
     size: int
     places: tuple[tuple[int, bytes], ...]
     valid_s: float
+
+
+class NeighborMap(msgspec.Struct, frozen=True, array_like=True, tag=144):
+    """Small files, and the places of the whole payload that Neighbors would carry."""
+
+    files: tuple[Neighbor, ...]
+    places: tuple[tuple[int, bytes], ...]
 
 
 class ShardMap(msgspec.Struct, frozen=True, array_like=True, tag=56):
@@ -866,6 +881,7 @@ Reply: TypeAlias = (
     | Neighbors
     | ShardMap
     | ReadMap
+    | NeighborMap
     | Located
     | Fingerprints
     | Accessed

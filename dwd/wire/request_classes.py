@@ -52,7 +52,7 @@ _TYPES: Final[dict[RequestClass, tuple[type, ...]]] = {
         wire.GetLock, wire.CheckFences, wire.Access, wire.Measured, wire.Spans, wire.GetJournalKey,
         wire.GetDataCertificate, wire.ReportReads,
     ),
-    RequestClass.READ: (wire.Read, wire.ReadLocated, wire.ReadNeighbors, wire.MapReads),
+    RequestClass.READ: (wire.Read, wire.ReadLocated, wire.ReadNeighbors, wire.MapReads, wire.MapNeighbors),
 }  # fmt: skip
 _CLASSES: Final = {kind: request_class for request_class, kinds in _TYPES.items() for kind in kinds}
 if _unknown := set(get_args(wire.Request)) - _CLASSES.keys():

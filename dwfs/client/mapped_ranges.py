@@ -25,7 +25,7 @@ from dwd.model.units import MIB
 from dwd.system.native._native import ExtentMap, PlaceReader
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.place_readers import MAINTENANCE_S, STALL_S, maintain, new_reader, reads_max
-from dwd.wire.messages import MapReads, ReadMap, ReportReads
+from dwd.wire.messages import MapNeighbors, MapReads, NeighborMap, Neighbors, ReadMap, ReadNeighbors, ReportReads
 from dwfs.cache.native_policy import slow_lanes
 from dwfs.client.client import Client
 from dwfs.client.replies import expect
@@ -91,7 +91,7 @@ class MappedRanges:
         self.report()
         await maintain(self.reader)
 
-    async def credentials(self) -> tuple[bytes, bool]:
+    async def _credentials(self) -> tuple[bytes, bool]:
         """Prepare the reader, and return the fields `holder` and `reads_files` of a request for a map."""
         self._used.set()
         if (identity := await self._client.data_identities.current()) is not None:
@@ -106,7 +106,7 @@ class MappedRanges:
         if self._client.version < MAPPED_READS:
             return None
         try:
-            request = MapReads(inode.number, offset, length, *await self.credentials())
+            request = MapReads(inode.number, offset, length, *await self._credentials())
             reply = expect(await (client or self._client).call(request), ReadMap)
             mapped_bytes = sum(place_length(place) for _, place in reply.places)
             if (reply.content, reply.size) == (inode.content, inode.size) and 2 * mapped_bytes >= length:
@@ -130,6 +130,18 @@ class MappedRanges:
         finally:
             self.review()
         raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
+
+    async def read_neighbors(self, number: InodeNumber) -> tuple[Neighbors, memoryview]:
+        """Return the result of ReadNeighbors, by one map if possible. Raises as `Client.call` if the daemon fails."""
+        call = self._client.request(MapNeighbors(number, *await self._credentials()))
+        if isinstance(reply := await self._client.wait_for_reply(call), NeighborMap):
+            length = sum(file.length for file in reply.files)
+            try:
+                return Neighbors(reply.files), await self.read(number, ExtentMap(reply.places), 0, length)
+            except (OSError, ValueError) as error:
+                log.debug("the map of the neighbors of inode %d failed: %s", number, error)
+            call = self._client.request(ReadNeighbors(number))
+        return expect(await self._client.wait_for_reply(call), Neighbors), call.payload
 
     def count(self, number: InodeNumber, length: int) -> None:
         """Record bytes that were read by a file's map."""

@@ -20,6 +20,7 @@ from dwfs.client.client import Client
 _UNORDERED: Final = frozenset(
     {
         wire.ReadNeighbors,
+        wire.MapNeighbors,
         wire.CheckFences,
         wire.Renew,
         wire.Measured,

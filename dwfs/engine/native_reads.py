@@ -5,21 +5,22 @@ With a disk cache, native threads answer only its hits, because Python must stor
 """
 
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
 from dwd.codec.buffer_pool import Buffer
+from dwd.model.cluster_version import MAPPED_READS
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
 from dwd.system.native._native import KernelReads
 from dwd.system.runtime.background import run_periodic
-from dwd.wire.messages import Bytes, Read
+from dwd.wire.messages import Bytes, Read, ReadNeighbors, Reply, Request
 from dwfs.cache.blocks import SMALL_BYTES_MAX
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import SPECULATIVE
@@ -40,6 +41,8 @@ from dwfs.engine.read_grants import GrantRules, ReadGrants
 
 _GRANT_S: Final = 1.0
 _EXPIRY_S: Final = 10.0
+
+_Perform: TypeAlias = Callable[[], Awaitable[tuple[Reply, memoryview]]]
 
 
 class NativeReads:
@@ -132,14 +135,25 @@ class NativeReads:
         request = Read(inode.number, offset, length)
         if self._grants is None or not (length == PIECE_BYTES or self._client.locates(length)):
             return self._client.request(request)
+        return self._start(request, partial(self._read_piece, inode, request))
+
+    def request_neighbors(self, number: InodeNumber) -> Call:
+        """Start the equivalent of ReadNeighbors, like `Client.request`."""
+        if self._grants is None or self._client.version < MAPPED_READS:
+            return self._client.request(ReadNeighbors(number))
+        return self._start(ReadNeighbors(number), partial(self.ranges.read_neighbors, number))
+
+    async def _read_piece(self, inode: Inode, request: Read) -> tuple[Reply, memoryview]:
+        return Bytes(), memoryview(await self.read(inode, request.offset, request.length))
+
+    def _start(self, request: Request, perform: _Perform) -> Call:
         call = Call(0, request, [], trio.current_time(), math.inf, 0)
-        self._nursery.start_soon(self._complete, call, inode, request)
+        self._nursery.start_soon(self._complete, call, perform)
         return call
 
-    async def _complete(self, call: Call, inode: Inode, request: Read) -> None:
+    async def _complete(self, call: Call, perform: _Perform) -> None:
         try:
-            call.payload = memoryview(await self.read(inode, request.offset, request.length))
-            call.reply = Bytes()
+            call.reply, call.payload = await perform()
         except DwError as failure:
             call.failure = failure
         if call.on_complete is not None:

@@ -9,13 +9,13 @@ from typing import Final
 
 from dwd.model.cluster_version import TREE_PREFETCH
 from dwd.model.ids import InodeNumber
-from dwd.wire.messages import Neighbors, ReadNeighbors
+from dwd.wire.messages import Neighbors
 from dwfs.cache.blocks import BlockCache
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import CacheCounters
 from dwfs.client.calls import Call
-from dwfs.client.client import Client
 from dwfs.engine.inodes import Inodes
+from dwfs.engine.native_reads import NativeReads
 
 _COST: Final = 32  # a miss earns 1
 _EARNED_BY_HIT: Final = 8
@@ -25,8 +25,8 @@ _CREDIT_MAX: Final = 8 * _COST
 class NeighborPrefetcher:
     """The mount's request for neighbors, of which one is outstanding at a time."""
 
-    def __init__(self, client: Client, coherence: Coherence, inodes: Inodes, blocks: BlockCache) -> None:
-        self._client = client
+    def __init__(self, native: NativeReads, coherence: Coherence, inodes: Inodes, blocks: BlockCache) -> None:
+        self._native = native
         self._coherence = coherence
         self._inodes = inodes
         self._blocks = blocks
@@ -44,7 +44,7 @@ class NeighborPrefetcher:
         if is_possible and self._credit >= _COST and (self._call is None or self._call.is_over):
             self._credit -= _COST
             counters = self._inodes.sample_counters()
-            self._call = self._client.request(ReadNeighbors(number))
+            self._call = self._native.request_neighbors(number)
             self._call.when_over(partial(self._store, counters))
 
     def _store(self, counters: CacheCounters, call: Call) -> None:

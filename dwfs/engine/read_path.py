@@ -51,7 +51,7 @@ class ReadPath:
         self._native = native
         self._filler = filler
         self._open_prefetcher = OpenPrefetcher(client, inodes)
-        self._neighbors = NeighborPrefetcher(client, coherence, inodes, blocks)
+        self._neighbors = NeighborPrefetcher(native, coherence, inodes, blocks)
         self._demand = filler.demand
         self._read_ahead = ReadAhead(client, inodes, waits, self._demand, native)
         self._policy = BlockPolicy()

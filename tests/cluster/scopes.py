@@ -36,10 +36,10 @@ class RawClient:
         self.socket.settimeout(60)
         self.pushes, self._reader, self._numbers = [], FrameReader(), itertools.count(1, 4)
 
-    def call(self, request):
+    def call(self, request, payload=b""):
         """Return the reply, or None if the server closes the connection."""
         body, reply = wire.encode_message(request), None
-        self.socket.sendall(encode_header(1, len(body), 0) + body)
+        self.socket.sendall(encode_header(1, len(body), len(payload)) + body + payload)
         while reply is None and (count := self.socket.recv_into(self._reader.space())):
             for frame in self._reader.received(count):
                 if frame.correlation:
@@ -55,6 +55,12 @@ class RawClient:
         if isinstance(operation, commands.FileData):
             return self.call(wire.Store(next(self._numbers), 0, (operation,), durable=False))
         return self.call(wire.Mutate(next(self._numbers), 0, operation))
+
+    def pack(self, contents):
+        """Store the contents of some files, given by inode number, next to each other in one segment."""
+        starts = itertools.accumulate(map(len, contents.values()), initial=0)
+        files = tuple(commands.FileData(number, ((0, len(data), next(starts)),)) for number, data in contents.items())
+        return self.call(wire.Store(next(self._numbers), 0, files, durable=True), b"".join(contents.values()))
 
     def batch(self, operation):
         changes, files = ((), (operation,)) if isinstance(operation, commands.FileData) else (((operation, 5),), ())
@@ -84,6 +90,7 @@ def queries_about(target):
         *(wire.Read(file, 0, 9), wire.Locate(file, 0, 9), wire.ReadLocated(file, 0, 9, 1), wire.ReadNeighbors(file)),
         *(kind(file, 0) for kind in (wire.FindData, wire.MapShards)),
         wire.MapReads(file, 0, 9, b"", reads_files=False),
+        wire.MapNeighbors(file, b"", reads_files=False),
         wire.SetFence(directory, None),
         *(wire.FindOldData(file, 0, 9), wire.GetFingerprints(file, 0, 1), wire.GetXattr(file, b"user.a")),
     ]

@@ -32,6 +32,7 @@ _CREATIONS: Final = (commands.MakeNode, file_commands.MakeUnnamed)
 _READS: Final = frozenset({  # of the contents of the inode `number`
     wire.Read, wire.Locate, wire.ReadLocated, wire.MapShards, wire.ReadNeighbors, wire.GetFingerprints, wire.FindData,
     wire.FindOldData, wire.ReadDirectory, wire.TryReadDirectory, wire.ReadTree, wire.ReadHashes, wire.MapReads,
+    wire.MapNeighbors,
 })  # fmt: skip
 _CHECKED_SEPARATELY: Final = frozenset(
     {wire.GetXattr, wire.Mutate, wire.Store, wire.Batch, wire.MarkedBatch, wire.Access}

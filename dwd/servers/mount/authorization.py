@@ -158,13 +158,13 @@ class Authorizer:
         """Return whether other nodes would serve a file: not if only this one has its audit record or its path."""
         return self.active_audit is None and not (self.scope_guard is not None and self.scope_guard.needs_path(number))
 
-    def recipient(self, number: InodeNumber) -> Recipient:
-        """Return what a map of a file may contain, once the request has passed `check`."""
+    def recipient(self, *numbers: InodeNumber) -> Recipient:
+        """Return what a map of some files may contain, once each has passed `check` or `may_read`."""
         principal, audit_guard = self.relayed_for or self.origin.principal, self.active_audit
         return Recipient(
             is_local=not self.origin.is_remote and principal == Origin().principal,
-            is_located=bool(principal.user) and self.may_locate(number),
-            valid_s=TICKET_S if audit_guard is None else min(TICKET_S, audit_guard.allowed_s(number)),
+            is_located=bool(principal.user) and all(map(self.may_locate, numbers)),
+            valid_s=TICKET_S if audit_guard is None else min(TICKET_S, *map(audit_guard.allowed_s, numbers)),
         )
 
     def partition_map(self, start: int) -> wire.PartitionMap:

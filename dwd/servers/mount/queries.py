@@ -35,6 +35,7 @@ QUERIES: Final[dict[type[wire.Request], Callable[[wire.Request], InodeNumber]]] 
     wire.ReadHashes: _NUMBER,
     wire.ReadTree: _NUMBER,
     wire.ReadNeighbors: _NUMBER,
+    wire.MapNeighbors: _NUMBER,
     wire.FindData: _NUMBER,
     wire.FindOldData: _NUMBER,
     wire.GetFingerprints: _NUMBER,
@@ -116,7 +117,7 @@ def changed(outcome: Outcome) -> wire.Reply:
 
 def brings(query: wire.Request) -> int:
     """Return the number of payload bytes to reserve for a query."""
-    if type(query) is wire.ReadNeighbors:
+    if isinstance(query, wire.ReadNeighbors):
         return NEIGHBORHOOD_BYTES + NEIGHBOR_BYTES_MAX
     return query.length if isinstance(query, wire.Read) else 0
 

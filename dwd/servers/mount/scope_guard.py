@@ -34,7 +34,7 @@ _PERMISSIONS: Final[dict[type, int]] = {
     **dict.fromkeys((wire.GetInode, wire.GetAccess, wire.ListXattrs, wire.ListSnapshots, wire.GetLock), 0),
     **dict.fromkeys((wire.ReadDirectory, wire.TryReadDirectory, wire.ReadHashes), _LIST),
     **dict.fromkeys((wire.Read, wire.FindData, wire.FindOldData, wire.ReadNeighbors, wire.MapShards), os.R_OK),
-    **dict.fromkeys((wire.Locate, wire.ReadLocated, wire.GetFingerprints, wire.MapReads), os.R_OK),
+    **dict.fromkeys((wire.Locate, wire.ReadLocated, wire.GetFingerprints, wire.MapReads, wire.MapNeighbors), os.R_OK),
 }
 _CHECKED_SEPARATELY: Final = frozenset({
     wire.Lookup, wire.GetXattr, wire.ReadTree, wire.GetQuota, wire.GetPartitionQuota, wire.Mutate, wire.Store,

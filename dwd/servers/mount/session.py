@@ -31,7 +31,7 @@ from dwd.servers.mount.leases import (
     lease_status,
 )
 from dwd.servers.mount.partitions import count
-from dwd.servers.mount.prefetch import read_neighbors, read_tree, readers_of
+from dwd.servers.mount.prefetch import read_tree, readers_of, serve_neighbors
 from dwd.servers.mount.queries import changed, level_of, reply_to
 from dwd.servers.mount.responder import Responder
 from dwd.servers.mount.services import MountServices
@@ -314,10 +314,8 @@ class SessionHandler(Handler):
         return tree
 
     async def _read_neighbors(self, correlation: int, request: wire.ReadNeighbors, mount: Mount) -> None:
-        state, reader = self._services.metadata.state, self._services.reader
-        self._responder.reply(
-            correlation, *await read_neighbors(state, reader, mount.session, request.number, self._authorizer.may_read)
-        )
+        reply, payload = await serve_neighbors(self._services, self._authorizer, mount.session, request)
+        self._responder.reply(correlation, reply, payload)
 
     def push(self, message: wire.Push) -> None:
         """Send an unsolicited message."""

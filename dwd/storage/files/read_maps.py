@@ -40,7 +40,7 @@ from dwd.storage.files.read_locations import caching_node, serving_nodes
 from dwd.storage.files.stored_ranges import stored_ranges
 from dwd.storage.files.ticket_keys import TicketIssuer, TicketKeys
 from dwd.storage.segments.segments import Segments
-from dwd.wire.messages import MapReads, ReadMap
+from dwd.wire.messages import MapNeighbors, MapReads, ReadMap
 
 _EXTENTS_MAX: Final = 1024  # a range with more is not mapped, since the daemon reads fragments in fewer steps
 _REPLY_BYTES_MAX: Final = FRAME_BODY_BYTES_MAX * 3 // 4
@@ -92,16 +92,28 @@ class ReadMapper:
 
     async def map(self, state: State, request: MapReads, recipient: Recipient) -> ReadMap:
         """Answer a request that has just been authorized. Raises NamespaceRefusal."""
-        inode, deadline = state.inode(request.number), monotonic() + recipient.valid_s
+        inode = state.inode(request.number)
         end = 0 if is_being_copied(state, inode) else min(request.offset + request.length, inode.size)
         extents = list(islice(extents_within(state, inode.number, request.offset, end), _EXTENTS_MAX + 1))
-        planner = _Planner(self, state, recipient)
-        pieces = list(planner.pieces(extents, request.offset, end)) if len(extents) <= _EXTENTS_MAX else []
+        span = range(request.offset, end)
+        places = await self.places(state, extents, span, request, recipient) if len(extents) <= _EXTENTS_MAX else ()
+        return ReadMap(inode.content, inode.size, places, recipient.valid_s)
+
+    async def places(
+        self,
+        state: State,
+        extents: list[tuple[int, Extent]],
+        span: range,
+        request: MapReads | MapNeighbors,
+        recipient: Recipient,
+    ) -> tuple[tuple[int, bytes], ...]:
+        """Return the places of a range that has just been authorized, given its extents and their offsets."""
+        deadline = monotonic() + recipient.valid_s
+        pieces = list(_Planner(self, state, recipient).pieces(extents, span.start, span.stop))
         local = self.node if recipient.is_local and request.reads_files else None
         nodes = {part.node for piece in pieces for part in piece.parts if {part.node, piece.parts[0].node} != {local}}
         issuers = await self.keys.issuers(nodes) if request.holder and state.version >= MAPPED_READS else {}
-        places = await _Encoder(self, state, issuers, request.holder, local, deadline).encode(pieces)
-        return ReadMap(inode.content, inode.size, places, recipient.valid_s)
+        return await _Encoder(self, state, issuers, request.holder, local, deadline).encode(pieces)
 
 
 @attrs.frozen(slots=False)

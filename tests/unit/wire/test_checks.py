@@ -66,6 +66,7 @@ def test_out_of_range_numbers_are_refused_in_every_field(number: int) -> None:
         wire.ReadTree(wrong, (), 1),
         wire.ReadTree(ROOT, (wrong,), 1),
         wire.ReadNeighbors(wrong),
+        wire.MapNeighbors(wrong, b"", True),
         wire.ReadHashes(wrong, 0),
         wire.ReadHashes(ROOT, number),
         wire.GetXattr(wrong, b"a"),

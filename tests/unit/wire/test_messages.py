@@ -147,6 +147,8 @@ REPLIES += [wire.JournalClaimed(JournalMark(9, 7, 5))]
 REQUESTS += [wire.GetDataCertificate()]
 REPLIES += [wire.DataCertificate(b"cas", b"certificate", b"key")]
 REQUESTS += [wire.MapReads(9, 0, 5, b"h" * 32, True), wire.ReportReads(2, 5)]
+REQUESTS += [wire.MapNeighbors(9, b"h" * 32, True)]
+REPLIES += [wire.NeighborMap((wire.Neighbor(9, 7, 0, 5),), ((0, b"place"),))]
 REPLIES += [wire.ReadMap(7, 5, ((0, b"place"),), 30.0)]
 REPLIES += [wire.Fingerprints(7, (b"ab", b""))]
 REPLIES += [wire.Located(7, 2, ((0, 5, "node:7420"),), True)]
@@ -195,6 +197,7 @@ def test_encodings_match_the_golden_files() -> None:
     added += (GOLDEN / "mount_messages_v8_journals.txt").read_text().splitlines()
     added += (GOLDEN / "mount_messages_v8_certificates.txt").read_text().splitlines()
     added += (GOLDEN / "mount_messages_v8_maps.txt").read_text().splitlines()
+    added += (GOLDEN / "mount_messages_v8_neighbors.txt").read_text().splitlines()
     for fewer_counters in [line for line in added if line.startswith("Measured")][:-1]:
         assert wire.decode_request(bytes.fromhex(fewer_counters.split()[1])) in REQUESTS
         added.remove(fewer_counters)
