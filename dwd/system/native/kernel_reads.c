@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <linux/fuse.h>
+#include <semaphore.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,7 +10,7 @@
 #include <sys/queue.h>
 
 enum { STACK_BYTES = 512 * KIB };
-static const double IDLE_S = 10; /* then a worker ends */
+enum { IDLE_S = 10 }; /* then a worker ends */
 
 struct fuse_read {
     struct fuse_in_header header;
@@ -31,11 +32,11 @@ struct job {
 };
 TAILQ_HEAD(jobs, job);
 
-/* It lives on its thread's stack. */
+/* It lives on its thread's stack. Whoever takes it from the list must post its semaphore, and then not touch it. */
 struct idle_worker {
     LIST_ENTRY(idle_worker) link;
-    pthread_cond_t woken;
-    bool is_woken;
+    sem_t woken;
+    bool is_taken;
 };
 
 struct kernel_reads {
@@ -139,19 +140,28 @@ static bool run_job(struct kernel_reads *reads, struct job *job)
     return replies;
 }
 
+/* Returns whether the worker was woken before IDLE_S had passed. The caller holds the mutex. */
+static bool sleep_idle(struct kernel_reads *reads, struct idle_worker *worker)
+{
+    const struct timespec deadline = {.tv_sec = time(NULL) + IDLE_S}; /* a wrong clock only changes when it ends */
+    worker->is_taken = false;
+    LIST_INSERT_HEAD(&reads->idle, worker, link);
+    pthread_mutex_unlock(&reads->mutex);
+    bool is_posted = sem_timedwait(&worker->woken, &deadline) == 0;
+    pthread_mutex_lock(&reads->mutex);
+    if (!worker->is_taken) {
+        LIST_REMOVE(worker, link);
+    }
+    while (worker->is_taken && !is_posted) {
+        is_posted = sem_wait(&worker->woken) == 0;
+    }
+    return is_posted;
+}
+
 /* Returns NULL when the worker should end. The caller holds the mutex. */
 static struct job *next_job(struct kernel_reads *reads, struct idle_worker *worker)
 {
-    while (TAILQ_EMPTY(&reads->waiting) && !reads->is_stopped) {
-        const double deadline = monotonic_now() + IDLE_S;
-        worker->is_woken = false;
-        LIST_INSERT_HEAD(&reads->idle, worker, link);
-        while (!worker->is_woken && wait_until(&worker->woken, &reads->mutex, deadline)) {
-        }
-        if (!worker->is_woken) {
-            LIST_REMOVE(worker, link);
-            break;
-        }
+    while (TAILQ_EMPTY(&reads->waiting) && !reads->is_stopped && sleep_idle(reads, worker)) {
     }
     struct job *job = TAILQ_FIRST(&reads->waiting);
     if (job != NULL) {
@@ -166,7 +176,7 @@ static void *work(void *argument)
 {
     struct kernel_reads *reads = argument;
     struct idle_worker worker;
-    init_condition(&worker.woken);
+    sem_init(&worker.woken, 0, 0);
     pthread_setname_np(pthread_self(), "native-read");
     pthread_mutex_lock(&reads->mutex);
     for (struct job *job; (job = next_job(reads, &worker)) != NULL;) {
@@ -181,7 +191,7 @@ static void *work(void *argument)
     }
     reads->workers--;
     unlock_or_free(reads);
-    pthread_cond_destroy(&worker.woken);
+    sem_destroy(&worker.woken);
     return NULL;
 }
 
@@ -203,21 +213,20 @@ static bool start_worker(struct kernel_reads *reads)
     return has_started;
 }
 
-static bool wake_idle_worker(struct kernel_reads *reads)
+static struct idle_worker *take_idle_worker(struct kernel_reads *reads)
 {
     struct idle_worker *worker = LIST_FIRST(&reads->idle);
     if (worker != NULL) {
         LIST_REMOVE(worker, link);
-        worker->is_woken = true;
-        pthread_cond_signal(&worker->woken);
+        worker->is_taken = true;
     }
-    return worker != NULL;
+    return worker;
 }
 
 /* Returns false if no worker can be expected to take a job: all have been left to disks that hang. */
 static bool find_worker(struct kernel_reads *reads)
 {
-    return wake_idle_worker(reads) || (reads->workers < reads->reader->reads_max && start_worker(reads)) ||
+    return !LIST_EMPTY(&reads->idle) || (reads->workers < reads->reader->reads_max && start_worker(reads)) ||
            reads->pending > 0;
 }
 
@@ -299,7 +308,11 @@ static bool offer(struct read_offer *self, const void *message, size_t length)
     }
     pthread_mutex_lock(&reads->mutex);
     const bool is_accepted = accept_read(reads, &request);
+    struct idle_worker *worker = is_accepted ? take_idle_worker(reads) : NULL;
     pthread_mutex_unlock(&reads->mutex);
+    if (worker != NULL) {
+        sem_post(&worker->woken); /* after the unlock, or the worker would at once sleep again */
+    }
     return is_accepted;
 }
 
@@ -358,7 +371,8 @@ void kernel_reads_stop(struct kernel_reads *reads)
             take_first(reads, lists[i]);
         }
     }
-    while (wake_idle_worker(reads)) {
+    for (struct idle_worker *worker; (worker = take_idle_worker(reads)) != NULL;) {
+        sem_post(&worker->woken);
     }
     while (reads->replying > 0) {
         pthread_cond_wait(&reads->replied, &reads->mutex);

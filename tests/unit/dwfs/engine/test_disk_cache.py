@@ -158,7 +158,7 @@ async def test_data_is_cached_only_if_its_file_was_unchanged_during_the_fetch(ca
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-async def test_a_failed_prefetch_is_a_miss(cache: DiskCache, monkeypatch: pytest.MonkeyPatch, *, hangs: bool) -> None:
+async def test_a_failed_large_read_is_a_miss(cache: DiskCache, monkeypatch: pytest.MonkeyPatch, *, hangs: bool) -> None:
     store, chunk, recovered = cache.store, chunk_of(bytes(32)), threading.Event()
     await store.write([(chunk, 0, memoryview(_CONTENT))])
 
@@ -168,7 +168,6 @@ async def test_a_failed_prefetch_is_a_miss(cache: DiskCache, monkeypatch: pytest
 
     monkeypatch.setattr(cache_store, "READ_S_MAX", 0.05)
     monkeypatch.setattr(CacheFile, "read", fail)
-    store.prefetch(chunk, MIB)
     assert await store.read(chunk, 0, MIB) is None
     assert store.is_bypassed
     recovered.set()
