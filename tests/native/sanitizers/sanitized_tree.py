@@ -19,6 +19,7 @@ _HERE: Final = Path(__file__).parent
 class Sanitizer:
     name: str
     runtime: str  # preloaded, because the interpreter is not linked to it
+    allocator: str  # of Python; malloc is slow, but exposes the bounds of small objects
     flags: tuple[str, ...]
     planted_bugs: dict[str, str]  # the text of the report, by function of planted_bugs.c
 
@@ -28,10 +29,11 @@ SANITIZERS: Final = (
     Sanitizer(
         "address-undefined",
         "libasan.so",
+        "malloc",
         ("-fsanitize=address,undefined,float-cast-overflow", "-fsanitize-undefined-trap-on-error"),
         {"use_freed_memory": "heap-use-after-free", "overflow_integer": "in overflow_integer"},
     ),
-    Sanitizer("thread", "libtsan.so", ("-fsanitize=thread",), {"race": "data race"}),
+    Sanitizer("thread", "libtsan.so", "pymalloc", ("-fsanitize=thread",), {"race": "data race"}),
 )
 
 
@@ -54,7 +56,7 @@ class SanitizedTree:
             "ASAN_OPTIONS": f"{common} detect_leaks=0 detect_stack_use_after_return=1 handle_sigill=1 handle_sigtrap=1",
             "TSAN_OPTIONS": f"{common} suppressions={_HERE}/uninstrumented.txt",
             "LD_PRELOAD": runtime,
-            "PYTHONMALLOC": "malloc",  # exposes the bounds of small objects
+            "PYTHONMALLOC": self.sanitizer.allocator,
             "PYTHONPATH": str(self._path),
             "DWFS_TEST_FORK": "0",
         }

@@ -5,13 +5,19 @@ import shutil
 import pytest
 
 from scripts import extensions
+from tests.harness.sizes import size
 from tests.native.sanitizers.sanitized_tree import SANITIZERS, SanitizedTree
 
 pytestmark = [pytest.mark.slow, pytest.mark.duration(40)]
 
+SHORT_SELECTIONS = {
+    "address-undefined": "test_connection.py or test_block_checksums.py or (test_places.py and both)",
+    "thread": "test_connection.py or test_kernel_reads.py",
+}
 MOUNT_TESTS = (
+    "tests/cluster/test_native_reads.py",
+    "tests/sharing/test_native_reads.py",
     "tests/mount/test_files.py",
-    "tests/mount/test_random_reads.py",
     "tests/mount/test_sparse_files.py",
 )
 
@@ -31,7 +37,8 @@ def test_a_bug_in_either_extension_is_reported(tree):
 
 
 def test_the_native_tests_pass(tree):
-    tree.assert_tests_pass("tests/native", "--ignore-glob=tests/native/*/*", "-m", "not mount")
+    selection = size(SHORT_SELECTIONS[tree.sanitizer.name], "")
+    tree.assert_tests_pass("tests/native", "--ignore-glob=tests/native/*/*", "-m", "not mount", "-k", selection)
 
 
 @pytest.mark.long
