@@ -118,7 +118,7 @@ class MappedRanges:
     async def read(self, number: InodeNumber, places: ExtentMap, offset: int, length: int) -> memoryview:
         """Return a range that the map covers, of at most READ_BYTES_MAX. Raises OSError."""
         # a late thread keeps the buffer
-        buffer = STAGED.lend(length) if length >= _POOLED_BYTES_MIN else memoryview(uncleared(length))
+        buffer = memoryview(STAGED.allocate(length)) if length >= _POOLED_BYTES_MIN else memoryview(uncleared(length))
         try:
             with trio.move_on_after(STALL_S):
                 await trio.to_thread.run_sync(

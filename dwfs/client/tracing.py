@@ -51,6 +51,11 @@ class OperationTrace:
 KEPT: Final[ContextVar[OperationTrace | None]] = ContextVar("KEPT", default=None)
 
 
+def is_sampled() -> bool:
+    """Return whether the current operation is traced through the daemons."""
+    return (operation := KEPT.get()) is not None and operation.active is not None
+
+
 class Tracer:
     """The mount's implementation of the `Sink` port. It is off until a daemon requests traces."""
 

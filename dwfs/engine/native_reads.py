@@ -29,6 +29,7 @@ from dwfs.cache.readahead import PIECE_BYTES
 from dwfs.client.calls import Call
 from dwfs.client.client import Client
 from dwfs.client.mapped_ranges import MappedRanges
+from dwfs.client.tracing import is_sampled
 from dwfs.engine.cache_places import map_cached
 from dwfs.engine.disk_cache import DiskCache
 from dwfs.engine.file_maps import FileMaps, MappedFile
@@ -109,7 +110,7 @@ class NativeReads:
         maps.want(file, index)
         if length >= STREAM_BYTES_MIN and window_reads > 1:
             maps.want(file, index + 1)
-        places = await maps.wait_for(file, index) if length >= STREAM_BYTES_MIN else maps.current(file, index)
+        places = await maps.wait_for(file, index)
         if places is None or not places.covers(offset, min(length, WINDOW_BYTES - offset % WINDOW_BYTES)):
             maps.missed(file, index)
         return places is not None and maps is self._stored
@@ -124,7 +125,7 @@ class NativeReads:
 
     async def read(self, inode: Inode, offset: int, length: int) -> Buffer:
         """Read a range of an open file by its map if possible, and else from the daemon. Raises as `Client.read`."""
-        if length >= STREAM_BYTES_MIN and self._is_mappable(inode):
+        if self._is_mappable(inode):
             data = await self._stored.read(self.ranges, self._file(self._stored, inode), offset, length)
             if data is not None:
                 return data
@@ -160,7 +161,7 @@ class NativeReads:
             call.on_complete(call)
 
     def _is_mappable(self, inode: Inode) -> bool:
-        if self._grants is None or inode.size < FILE_BYTES_MIN or inode.changed >= SPECULATIVE:
+        if self._grants is None or inode.size < FILE_BYTES_MIN or inode.changed >= SPECULATIVE or is_sampled():
             return False
         known = self._inodes.known(inode.number)
         return known is not None and known.changed == inode.changed and self._handles.is_open(inode.number)

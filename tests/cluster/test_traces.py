@@ -88,7 +88,7 @@ def test_one_trace_spans_the_mount_and_a_brick_of_another_node(clusters: Callabl
         durably(machine.path / "little")
         wait_until(lambda: complete_chain(collector, "dwd", "Batch", "fsync") is not None, "an fsync is traced", HANG_S)
 
-        (second.mount("-o", "trace_rate=0") / "folder").mkdir()
+        (second.mount("-o", "trace_rate=0,strictatime") / "folder").mkdir()
         _read_all(second)
         wait_until(lambda: _slow_read_is_traced(collector, second), "a slow read is reported", HANG_S)
         (machine.path / "other").mkdir()

@@ -4,7 +4,20 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 
-enum { HUGE_PAGE_BYTES = 2 * MIB, LARGE_BYTES = STORED_BYTES + READ_BYTES_MAX };
+#if __has_include(<sanitizer/asan_interface.h>)
+#include <sanitizer/asan_interface.h> /* its macros do nothing in an ordinary build */
+#else
+#define ASAN_POISON_MEMORY_REGION(start, length) ((void)0)
+#define ASAN_UNPOISON_MEMORY_REGION(start, length) ((void)0)
+#endif
+
+/* A gap follows each large buffer, so that the address sanitizer finds an overflow. */
+enum {
+    HUGE_PAGE_BYTES = 2 * MIB,
+    GAP_BYTES = 64 * KIB,
+    OUTPUT_AT = STORED_BYTES + GAP_BYTES,
+    LARGE_BYTES = OUTPUT_AT + READ_BYTES_MAX + GAP_BYTES,
+};
 
 /* Maps the two large buffers. The first huge page covers `stored`, so that direct I/O pins one page and not 256. */
 static uint8_t *map_large_buffers(void)
@@ -26,6 +39,7 @@ static uint8_t *map_large_buffers(void)
 static void workspace_free(struct workspace *workspace)
 {
     if (workspace->stored != NULL) {
+        ASAN_UNPOISON_MEMORY_REGION(workspace->stored, LARGE_BYTES);
         munmap(workspace->stored, LARGE_BYTES);
     }
     free(workspace->joined);
@@ -51,7 +65,9 @@ static struct workspace *workspace_new(void)
         workspace_free(workspace);
         return NULL;
     }
-    workspace->output = workspace->stored + STORED_BYTES;
+    workspace->output = workspace->stored + OUTPUT_AT;
+    ASAN_POISON_MEMORY_REGION(workspace->stored + STORED_BYTES, GAP_BYTES);
+    ASAN_POISON_MEMORY_REGION(workspace->output + READ_BYTES_MAX, GAP_BYTES);
     return workspace;
 }
 

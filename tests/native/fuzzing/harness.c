@@ -1,6 +1,5 @@
 #include "harness.h"
 
-#include <sanitizer/asan_interface.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -48,13 +47,11 @@ bool try_read(const struct place *place, size_t offset, size_t length)
     assert(!error);
     uint8_t *target = malloc(smaller(length, READ_BYTES_MAX));
     const uint8_t *data;
-    ASAN_POISON_MEMORY_REGION(read.workspace->output, PAGE_BYTES); /* it follows `stored` in one mapping */
     error = read_place(&read, place, offset, length, target, &data);
     if (!error) {
         assert(offset + length <= place->length);
         assert_accessible(data, length);
     }
-    ASAN_UNPOISON_MEMORY_REGION(read.workspace->output, PAGE_BYTES);
     free(target);
     end_read(&read);
     place_reader_release(read.reader);

@@ -53,6 +53,7 @@ class Harness:
         metadata = SimpleNamespace(route=lambda _: None, log=None, recalled=None, early=None)
         services = SimpleNamespace(
             forks=None,
+            shard_directories=dict,
             are_groups_current=None,
             has_started=lambda: True,
             consensus=consensus,
