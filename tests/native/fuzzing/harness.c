@@ -1,5 +1,6 @@
 #include "harness.h"
 
+#include <sanitizer/asan_interface.h>
 #include <stdlib.h>
 #include <string.h>
 
