@@ -54,9 +54,7 @@ async def test_a_profile_from_an_earlier_release_does_not_stop_replication():
     assert not gate.mismatch(TWO)
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_revocation_is_kept_until_it_is_old_and_every_region_has_it(mock_clock):
-    mock_clock.autojump_threshold = 0
+async def test_a_revocation_is_kept_until_it_is_old_and_every_region_has_it(autojump_clock):
     metadata, gate = region(calls := AsyncMock(), "soc2")
     store = UserStore(metadata, SimpleNamespace(now_ns=lambda: 1_000_000 * NS_PER_S))
     replicator = UserReplicator(metadata, store, gate, print)

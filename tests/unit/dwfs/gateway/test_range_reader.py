@@ -14,8 +14,6 @@ from dwfs.gateway.core.read_budget import ReadBudget
 from dwfs.gateway.http.server import CONNECTIONS_MAX
 from dwfs.gateway.range_reader import RangeReader
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 INODE, SPAN, VALID_S = Mock(number=9, size=200 * MIB), range(50 * MIB + 1, 80 * MIB + 7), 20
 
 
@@ -43,7 +41,7 @@ async def sources(reader, wanted=SPAN, pause_s=0):
     return found
 
 
-async def test_only_the_wanted_range_is_mapped_and_only_if_it_is_long(reader):
+async def test_only_the_wanted_range_is_mapped_and_only_if_it_is_long(reader, autojump_clock):
     assert await sources(reader, range(2 * MIB - 5, 2 * MIB + 5)) == {"daemon"}
     assert await sources(reader) == {"map"}
     mapped = [call.args[1:3] for call in reader.ranges.map.call_args_list]
@@ -51,7 +49,7 @@ async def test_only_the_wanted_range_is_mapped_and_only_if_it_is_long(reader):
 
 
 @pytest.mark.parametrize("pause_s", [4, 100])
-async def test_a_slow_download_renews_its_maps(reader, pause_s):
+async def test_a_slow_download_renews_its_maps(reader, autojump_clock, pause_s):
     assert await sources(reader, pause_s=pause_s) == {"map"}
 
 
@@ -62,7 +60,7 @@ async def never(*_):
 @pytest.mark.parametrize(
     ("step", "effect"), [("map", lambda *_: None), ("map", never), ("read", OSError(errno.EIO, ""))]
 )
-async def test_the_daemon_reads_a_range_whose_map_fails(reader, step, effect):
+async def test_the_daemon_reads_a_range_whose_map_fails(reader, autojump_clock, step, effect):
     getattr(reader.ranges, step).side_effect = effect
     assert await sources(reader) == {"daemon"}
     reader.client.read.side_effect = Unreachable("no reply")
@@ -71,7 +69,7 @@ async def test_the_daemon_reads_a_range_whose_map_fails(reader, step, effect):
     assert reader.budget.held_bytes == 0
 
 
-async def test_clients_that_stop_reading_hold_bounded_memory_and_stall_no_other(reader):
+async def test_clients_that_stop_reading_hold_bounded_memory_and_stall_no_other(reader, autojump_clock):
     async with AsyncExitStack() as stack:
         for _ in range(CONNECTIONS_MAX):
             await anext(await stack.enter_async_context(aclosing(reader.read(INODE, SPAN))))
