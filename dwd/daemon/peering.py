@@ -25,7 +25,7 @@ from dwd.servers.peer.remote_mounts import RemoteMountServer
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.storage.consensus.consensus import Consensus
 from dwd.system.runtime.stall_timeout import STALLED_S
-from dwd.wire import health
+from dwd.wire import health, metrics_node
 from dwd.wire.admin.recovery import SetAddressReport, SetAddressRequest
 from dwd.wire.brick_messages import TicketKey
 from dwd.wire.group_messages import GroupSettings
@@ -230,8 +230,9 @@ class Peering:
         return self._stack.ticket_key(node)
 
     def readings(self) -> Iterable[Reading]:
-        """Return the metrics of data connections."""
-        return () if self._stack is None else self._stack.readings()
+        """Return the metrics of data connections. They have no samples while the node does not listen."""
+        readings = [] if self._stack is None else list(self._stack.readings())
+        return readings or [Reading(metric, {}) for metric in metrics_node.DATA_SERVER_METRICS]
 
     # -- Calls to peers --
 
