@@ -485,6 +485,12 @@ class Identify(msgspec.Struct, frozen=True, array_like=True, tag=104):
     principal: Principal
 
 
+class IdentifyLocal(Identify, frozen=True, array_like=True, tag=145):
+    """Identify, for a client that has the mount socket of the relaying node. Requires version 8."""
+
+    node: int
+
+
 class Access(msgspec.Struct, frozen=True, array_like=True, tag=105):
     """Authorize and record an access to an inode, or to the entry `name` in it. Reply: Accessed. Requires version 7.
 
@@ -560,6 +566,7 @@ Request: TypeAlias = (
     | Confine
     | GetFingerprints
     | Identify
+    | IdentifyLocal
     | Access
 )
 

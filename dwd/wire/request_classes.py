@@ -46,6 +46,7 @@ _TYPES: Final[dict[RequestClass, tuple[type, ...]]] = {
     RequestClass.CHANGE: (wire.Mutate, wire.Barrier, wire.Release, wire.SetFence, wire.Goodbye, wire.ClaimJournal),
     RequestClass.QUERY: (
         wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.Identify, wire.Lookup,
+        wire.IdentifyLocal,
         wire.GetInode, wire.GetAccess, wire.ReadDirectory, wire.TryReadDirectory, wire.ReadTree, wire.ReadHashes,
         wire.GetXattr, wire.ListXattrs, wire.ListSnapshots, wire.FindData, wire.FindOldData, wire.GetFingerprints,
         wire.MapShards, wire.Locate, wire.VolumeSpace, wire.GetQuota, wire.GetPartitionQuota, wire.GetPartitionMap,

@@ -67,6 +67,7 @@ def test_no_request_reaches_outside_the_directory(node, connect):
         *("VolumeSpace", "Barrier", "Release", "Goodbye", "Recalled", "Measured", "Spans", "Renew", "Flushed"),
         "ReportReads",
         *("TakeNumbers", "ReturnLeases", "RenewLocks", "ReserveSpace", "Identify", "GetDataCertificate"),
+        "IdentifyLocal",
         *("MarkedBatch", "ClaimJournal", "GetJournalKey"),  # tests/lease_simulation/test_local_journal.py
     }
     assert client.call(wire.GetDataCertificate()) == wire.DataCertificate()

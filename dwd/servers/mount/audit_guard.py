@@ -39,6 +39,7 @@ _CHECKED_SEPARATELY: Final = frozenset(
 )
 _WITHOUT_CONTENTS: Final = frozenset({
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.Identify, wire.VolumeSpace,
+    wire.IdentifyLocal,
     wire.Barrier, wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.GetQuota, wire.GetPartitionQuota, wire.Lookup, wire.GetInode, wire.GetAccess,
     wire.ListXattrs, wire.ListSnapshots, wire.GetLock, wire.SetFence, wire.CheckFences, wire.ReportWriters,

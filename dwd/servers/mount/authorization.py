@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import AUDITED_MOUNTS, SCOPED_TOKENS
+from dwd.model.cluster_version import AUDITED_MOUNTS, MAPPED_READS, SCOPED_TOKENS
 from dwd.model.errors import BadRequest, NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.model.limits import TICKET_S
@@ -41,6 +41,7 @@ class Authorizer:
         self.origin = origin
         self.scope_guard = self._scope_guard()
         self.relayed_for: Principal | None = None  # as the relaying daemon has named it
+        self._relayed_node: int | None = None  # whose mount socket that owner has
         self._audit_guard: AuditGuard | None = None  # of a mount; gateways and drills are recorded otherwise
         self._takes_audit_policy = False
 
@@ -56,6 +57,7 @@ class Authorizer:
             return False
         if isinstance(request, wire.Identify):
             is_first, self.relayed_for = self.relayed_for is None, request.principal
+            self._relayed_node = request.node if isinstance(request, wire.IdentifyLocal) else None
             return is_first
         if self._services.metadata.state.version < SCOPED_TOKENS:
             return False
@@ -66,9 +68,17 @@ class Authorizer:
     def introductions(self) -> list[wire.Request]:
         """Return the messages that let another group authorize the requests that this connection relays."""
         ahead: list[wire.Request] = [] if self.origin.scope is None else [wire.Confine(self.origin.scope)]
-        if self._services.metadata.state.version >= AUDITED_MOUNTS:
+        if (version := self._services.metadata.state.version) >= MAPPED_READS and self._is_local:
+            ahead.insert(0, wire.IdentifyLocal(self.origin.principal, self._services.maps.node))
+        elif version >= AUDITED_MOUNTS:
             ahead.insert(0, wire.Identify(self.origin.principal))
         return ahead
+
+    @property
+    def _is_local(self) -> bool:
+        """Whether the client has this node's mount socket. A host name would not show that, since two can be equal."""
+        is_relayed_from_elsewhere = self.relayed_for is not None and self._relayed_node != self._services.maps.node
+        return not self.origin.is_remote and not is_relayed_from_elsewhere
 
     def enter(self, label: str, version: int) -> None:
         """Admit the client that a greeting names. Raises NotPermitted."""
@@ -162,7 +172,7 @@ class Authorizer:
         """Return what a map of some files may contain, once each has passed `check` or `may_read`."""
         principal, audit_guard = self.relayed_for or self.origin.principal, self.active_audit
         return Recipient(
-            is_local=not self.origin.is_remote and principal == Origin().principal,
+            is_local=self._is_local,
             is_located=bool(principal.user) and all(map(self.may_locate, numbers)),
             valid_s=TICKET_S if audit_guard is None else min(TICKET_S, *map(audit_guard.allowed_s, numbers)),
         )

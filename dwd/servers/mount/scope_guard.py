@@ -44,6 +44,7 @@ _WITHOUT_INODES: Final = frozenset({  # or only with those that the session hold
     wire.Hello, wire.OpenSnapshot, wire.OpenGroup, wire.OpenReader, wire.Confine, wire.VolumeSpace, wire.Barrier,
     wire.Release, wire.Goodbye, wire.Recalled, wire.Measured, wire.Spans, wire.Renew, wire.Flushed,
     wire.GetPartitionMap, wire.Identify, wire.ClaimJournal, wire.GetJournalKey, wire.GetDataCertificate,
+    wire.IdentifyLocal,
     wire.ReportReads,
 })  # fmt: skip
 if _unknown := set(get_args(wire.Request)) - _PERMISSIONS.keys() - _CHECKED_SEPARATELY - _WITHOUT_INODES:

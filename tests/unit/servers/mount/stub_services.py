@@ -191,7 +191,7 @@ class Services:
             BoundedStaleness(cast("Metadata", self), cast("RegionCalls", None), BootClock(), None),
             partitions=no_partitions(),
             auditing=no_auditing(),
-            maps=Mock(),
+            maps=Mock(node=1),
             data_certificate=DataCertificate,
         )
 

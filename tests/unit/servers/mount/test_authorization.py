@@ -14,11 +14,13 @@ import trio.testing
 from dwd.model.cluster_version import NEWEST
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.identity import Identity
+from dwd.model.limits import TICKET_S
 from dwd.model.scope import Scope
 from dwd.servers.mount.audit_guard import AuditGuard
 from dwd.servers.mount.authorization import Authorizer
 from dwd.servers.mount.rpc import MountConnection
 from dwd.servers.mount.scope_guard import ScopeGuard
+from dwd.servers.mount.services import Origin
 from dwd.statemachine.schema.state import State
 from dwd.storage.files.client_gate import ClientGate
 from dwd.system.net.channel import Channel
@@ -39,7 +41,7 @@ GREETINGS = {
     "reader": wire.OpenReader(wire.PROTOCOL_VERSION, 0, "/mnt"),
     "relay": wire.OpenGroup(wire.PROTOCOL_VERSION, 1, "/mnt"),
 }
-ONLY_FIRST = {*map(type, GREETINGS.values()), wire.Confine, wire.Identify}
+ONLY_FIRST = {*map(type, GREETINGS.values()), wire.Confine, wire.Identify, wire.IdentifyLocal}
 DENIED = NamespaceRefusal(errno.EXFULL)
 
 
@@ -114,3 +116,25 @@ async def test_nothing_is_served_after_a_refused_greeting(autojump_clock, nurser
             if role != "relay":
                 await mount.send_all(frame_of(2, wire.ReadLocated(1, 0, 1, 1)))
             assert not await mount.receive_some()
+
+
+def authorizer_on(node, origin):
+    return Authorizer(attrs.evolve(Services().bound(), maps=Mock(node=node)), origin, Mock())
+
+
+@pytest.mark.parametrize("replica", [1, 2])
+@pytest.mark.parametrize("origin", [Origin(), Origin("standby"), Origin(user=Identity("alice", 0, 0))])
+def test_only_a_client_of_the_same_node_gets_paths_and_keys_in_any_group(origin, replica):
+    """Both nodes have the same host name."""
+    relay, group = authorizer_on(1, origin), authorizer_on(replica, Origin())
+    assert all(map(group.introduce, relay.introductions()))
+    assert relay.recipient(9).is_local == (origin == Origin())
+    assert group.recipient(9).is_local == (origin == Origin() and replica == 1)
+
+
+async def test_a_ticket_ends_with_the_first_audit_record_of_its_files(mock_clock):
+    authorizer = authorizer_on(1, Origin())
+    authorizer.enter("/mnt", NEWEST)
+    now = trio.current_time()
+    authorizer.active_audit._readable.update({8: now + 5, 9: now + 10 * TICKET_S})
+    assert [authorizer.recipient(*numbers).valid_s for numbers in ((9,), (8, 9), (7,))] == [TICKET_S, 5, 0]
