@@ -10,12 +10,14 @@ from typing import Final
 
 from dwd.codec.buffer_pool import RECEIVED, Writable
 from dwd.codec.frame import Frame
+from dwd.model.bounded_map import BoundedMap
 from dwd.model.errors import BadRequest, Overloaded
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_WRITES_MAX
 from dwd.storage.segments.segments import PAYLOAD_SLACK
 from dwd.wire.remote_mount import UPLOAD_BYTES_MIN
 
 _BYTES_MAX: Final = SEGMENT_WRITES_MAX * SEGMENT_BYTES_MAX  # refuse; the mount then sends payloads with their requests
+_REMEMBERED_MAX: Final = 1024
 
 
 class Uploads:
@@ -23,18 +25,20 @@ class Uploads:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._arriving: dict[int, bool] = {}  # by correlation id: whether the request is still to come
+        self._arriving: set[int] = set()  # correlation ids
+        self._given_up: BoundedMap[int, None] = BoundedMap(_REMEMBERED_MAX)  # their requests had their own payloads
         self._complete: dict[int, Writable] = {}
         self._bytes = 0  # of both
 
     def receive(self, correlation: int, length: int, fill: Callable[[memoryview], None]) -> None:
         """Keep the bytes that `fill` supplies. Raises BadRequest, Overloaded and the errors of `fill`."""
         with self._lock:
-            if length < UPLOAD_BYTES_MIN or correlation in self._arriving or correlation in self._complete:
+            is_known = correlation in self._arriving or correlation in self._complete or correlation in self._given_up
+            if is_known or length < UPLOAD_BYTES_MIN:
                 raise BadRequest(f"upload {correlation} is a duplicate, or has fewer than {UPLOAD_BYTES_MIN} bytes")
             if self._bytes + length > _BYTES_MAX:
                 raise Overloaded(f"{self._bytes} uploaded bytes are already waiting for their requests")
-            self._arriving[correlation] = True
+            self._arriving.add(correlation)
             self._bytes += length
         filled = None
         try:
@@ -43,7 +47,8 @@ class Uploads:
             filled = payload
         finally:
             with self._lock:
-                if self._arriving.pop(correlation) and filled is not None:
+                self._arriving.remove(correlation)
+                if filled is not None and correlation not in self._given_up:
                     self._complete[correlation] = filled
                 else:
                     self._bytes -= length
@@ -51,8 +56,8 @@ class Uploads:
     def attach(self, frame: Frame) -> Frame:
         """Return a request with its upload, if any. One that has its own payload drops the upload."""
         with self._lock:
-            if frame.correlation in self._arriving:
-                self._arriving[frame.correlation] = False
+            if frame.payload_length >= UPLOAD_BYTES_MIN:
+                self._given_up[frame.correlation] = None
             if (payload := self._complete.pop(frame.correlation, None)) is None:
                 return frame
             length = len(payload) - PAYLOAD_SLACK

@@ -9,7 +9,7 @@ from dwd.model.errors import BadRequest, Overloaded
 from dwd.servers.mount.uploads import Uploads
 from dwd.wire.remote_mount import UPLOAD_BYTES_MIN
 
-BARE, WITH_PAYLOAD = Frame(1, b"", bytearray(), 0), Frame(1, b"", bytearray(b"own"), 3)
+BARE, WITH_PAYLOAD = Frame(1, b"", bytearray(), 0), Frame(1, b"", bytearray(UPLOAD_BYTES_MIN), UPLOAD_BYTES_MIN)
 
 
 @pytest.fixture
@@ -31,11 +31,19 @@ def test_an_upload_counts_until_its_request_takes_it(uploads):
     uploads.receive(2, UPLOAD_BYTES_MIN, Mock())
 
 
-def test_an_upload_that_the_mount_has_given_up_leaves_nothing(uploads):
-    with pytest.raises(ConnectionResetError):
-        uploads.receive(1, UPLOAD_BYTES_MIN, Mock(side_effect=ConnectionResetError))
+@pytest.mark.parametrize("request_comes", ["before", "during", "after", "after a failure"])
+def test_an_upload_that_the_mount_has_given_up_leaves_nothing(uploads, request_comes):
+    if request_comes == "before":
+        uploads.attach(WITH_PAYLOAD)
+        with pytest.raises(BadRequest):
+            uploads.receive(1, UPLOAD_BYTES_MIN, Mock())
+    elif request_comes == "during":
+        uploads.receive(1, UPLOAD_BYTES_MIN, lambda _: uploads.attach(WITH_PAYLOAD))
+    elif request_comes == "after":
+        uploads.receive(1, UPLOAD_BYTES_MIN, Mock())
+        assert uploads.attach(WITH_PAYLOAD) is WITH_PAYLOAD
+    else:
+        with pytest.raises(ConnectionResetError):
+            uploads.receive(1, UPLOAD_BYTES_MIN, Mock(side_effect=ConnectionResetError))
     assert uploads.attach(BARE) is BARE
-    uploads.receive(1, UPLOAD_BYTES_MIN, lambda _: uploads.attach(WITH_PAYLOAD))  # the request overtakes it
-    assert uploads.attach(BARE) is BARE
-    uploads.receive(1, UPLOAD_BYTES_MIN, Mock())  # the confirmation is lost
-    assert [uploads.attach(frame) for frame in (WITH_PAYLOAD, BARE)] == [WITH_PAYLOAD, BARE]
+    uploads.receive(2, UPLOAD_BYTES_MIN, Mock())
