@@ -13,6 +13,7 @@ from dwd.codec.frame import HEADER_BYTES, Frame, decode_header
 from dwd.model.cluster import parse_address
 from dwd.model.errors import NotTrusted, Unauthenticated, Unreachable
 from dwd.model.identity import Role
+from dwd.security.audit.logins import LoginMonitor
 from dwd.servers.mount.uploads import Uploads
 from dwd.servers.peer import data
 from dwd.servers.peer.remote_mounts import RemoteMountServer
@@ -22,6 +23,7 @@ from dwd.system.net import tls_connection
 from dwd.system.net.group_sockets import DATA_GROUP, PREAMBLE, PREAMBLE_MAGIC
 from dwd.system.net.peer_dialer import hello
 from dwd.system.pki import certificates
+from dwd.wire.admin.audit import WRONG_CREDENTIAL
 from dwd.wire.brick_messages import ProbeBrick, encode_brick
 from dwd.wire.peer_messages import Purpose, encode_peer
 from dwd.wire.remote_mount import REMOTE_PROTOCOL, UPLOAD_BYTES_MIN, Attach, Attached, Enrolled
@@ -38,7 +40,9 @@ class Node:
         self.cluster, self.credentials, self.served = cluster, credentials, served
         self.address, self.server = parse_address(served.address), served.gateway.data
         self.lookup = AsyncMock(return_value=Mock(identity=Mock(role=Role.MOUNT)))
-        self.mounts = RemoteMountServer(Mock(lookup=self.lookup), Mock(), Mock(), Mock(), Mock())
+        self.events = []
+        logins = LoginMonitor(self.events.append, Mock(), time.time, owner_of=str)
+        self.mounts = RemoteMountServer(Mock(lookup=self.lookup), Mock(), Mock(), Mock(), logins)
         served.admin.mounts.side_effect = lambda: self.mounts
 
     def context(self, kind):
@@ -135,6 +139,15 @@ async def test_a_connection_ends_when_its_credential_fails_the_check(node, failu
     node.lookup.side_effect = lookup
     await until_closed(revoked, await node.connect("KEY"))
     assert other.is_quiet()
+
+
+async def test_only_a_refused_credential_is_audited(node):
+    assert (await node.connect("KEY")).is_quiet()
+    node.lookup.side_effect = Unauthenticated("revoked")
+    await until_closed(await node.connect("OTHER"))
+    assert [(event.kind, event.outcome, event.source) for event in node.events] == [
+        ("auth", WRONG_CREDENTIAL, "127.0.0.1")
+    ]
 
 
 async def test_distrusting_a_ca_closes_its_connections(node):

@@ -71,6 +71,13 @@ class LoginMonitor:
     @contextmanager
     def attempt(self, via: str, principal: str, source: str) -> Iterator[None]:
         """Record the outcome of the authentication that the block performs."""
+        with self.refusals(via, principal, source):
+            yield
+        self.note(via, principal, source, OK)
+
+    @contextmanager
+    def refusals(self, via: str, principal: str, source: str) -> Iterator[None]:
+        """Like `attempt`, for an authentication whose success is too frequent to record."""
         try:
             yield
         except (Unauthenticated, NotTrusted, BadToken):
@@ -79,7 +86,6 @@ class LoginMonitor:
         except NotPermitted as refusal:
             self.note(via, principal, source, refusal.code)
             raise
-        self.note(via, principal, source, OK)
 
     def count(self, principal: str, source: str) -> None:
         """Count a wrong credential, and begin to throttle at the limit."""

@@ -11,6 +11,7 @@ separately for all mounts. At a limit, a new connection replaces an idle one or 
 import logging
 import math
 import os
+import socket
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -65,6 +66,7 @@ class DataServices:
 @attrs.define(eq=False)
 class _Client:
     connection: Connection
+    source: str  # its address
     certificate: bytes = b""  # DER
     peer: DataPeer = attrs.Factory(DataPeer)  # set on admission
     bricks: BrickSession | None = None  # set by a node's hello
@@ -107,7 +109,10 @@ class DataServer:
     def accept(self, descriptor: int) -> None:
         """Serve a copy of a socket whose preamble has been read. Raises OSError."""
         if self._nursery is not None:
-            client = _Client(Connection.adopt(self._services.credentials.data_server, os.dup(descriptor)))
+            context = self._services.credentials.data_server
+            with socket.socket(fileno=os.dup(descriptor)) as copy:
+                source = copy.getpeername()[0]
+                client = _Client(Connection.adopt(context, copy.detach()), source)
             self._strangers[client] = None
             if len(self._strangers) > _HANDSHAKES_MAX:
                 self._refusals["limit",] += 1
@@ -200,7 +205,7 @@ class DataServer:
         client.certificate = client.connection.peer_certificate()
         client.peer = peer = self._services.credentials.data_peer(client.certificate)
         if peer.access_key is not None:
-            await self._services.mounts().check(peer.access_key)
+            await self._services.mounts().admit_data(peer.access_key, client.source)
             self._mount_arrived.set()
         elif peer.node is None or not self._services.admits_node(peer.node):
             raise NotAMember(f"node {peer.node} is not a member of this cluster")

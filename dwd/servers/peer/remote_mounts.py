@@ -151,6 +151,11 @@ class RemoteMountServer:
             return _check_role((await self._users.lookup(CredentialRequest(access_key=access_key))).identity)
         raise Unreachable("this node cannot reach its cluster's leader; see `dwd node ls`")
 
+    async def admit_data(self, access_key: str, source: str) -> None:
+        """Check the credential of a data connection, and record a refusal. Raises DwError."""
+        with self._logins.refusals("mount", principal_of(access_key), source):
+            await self.check(access_key)
+
     def receive_upload(self, access_key: str, connection: Connection, header: bytes) -> None:
         """Serve the frame with this header, in the thread of a data connection. Raises DwError, OSError."""
         deadline = monotonic() + _UPLOAD_S_MAX
