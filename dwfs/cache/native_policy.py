@@ -1,8 +1,11 @@
 """Policy for native reads: which files get them, and when a file or a brick is better left to the daemon."""
 
+import math
 from collections.abc import Mapping
 from statistics import median_low
 from typing import Final, NamedTuple
+
+import attrs
 
 from dwd.model.limits import MAP_BYTES_MAX
 from dwd.model.units import KIB, MIB
@@ -19,6 +22,9 @@ _SLOW_READ_S: Final = 0.004
 _SLOW_BYTES_PER_S: Final = 128 * MIB
 _SLOW_LANE_S: Final = 0.1
 _SLOW_LANE_FACTOR: Final = 10
+_CONGESTION_S: Final = (1.0, 10.0)  # late reads count as congestion if they are at least and at most this far apart
+_LATE_FRACTION: Final = 0.1
+_PAUSE_S: Final = (30.0, 480.0)  # the pause doubles while congestion recurs
 
 
 class Usage(NamedTuple):
@@ -65,3 +71,33 @@ def slow_lanes(latencies: Mapping[int, float]) -> list[int]:
     """Return the lanes that are far slower than most. The daemon measures such a brick, and reads around it."""
     limit_s = max(_SLOW_LANE_S, _SLOW_LANE_FACTOR * median_low(latencies.values() or (0,)))
     return [lane for lane, seconds in latencies.items() if seconds > limit_s]
+
+
+@attrs.define
+class Congestion:
+    """Decides when a process stops using maps, because its link or all disks are too slow.
+
+    The daemon repeats each late read, which would double the load on whatever delayed it.
+    """
+
+    paused_until: float = -math.inf
+    _pause_s: float = 0.0
+    _first_late_at: float = -math.inf
+    _late: int = 0  # reads since then
+    _timely: int = 0
+
+    def record_timely(self, reads: int) -> None:
+        """Count reads that native threads have answered."""
+        self._timely += reads
+
+    def record_late(self, now: float) -> None:
+        """Count a read that has been given to the daemon because it was slow."""
+        if now < self.paused_until:
+            return
+        if now > self._first_late_at + _CONGESTION_S[1]:
+            self._first_late_at, self._late, self._timely = now, 0, 0
+        self._late += 1
+        if now >= self._first_late_at + _CONGESTION_S[0] and self._late >= _LATE_FRACTION * (self._late + self._timely):
+            has_recurred = now < self.paused_until + self._pause_s
+            self._pause_s = min(2 * self._pause_s, _PAUSE_S[1]) if has_recurred else _PAUSE_S[0]
+            self.paused_until = now + self._pause_s

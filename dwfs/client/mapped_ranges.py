@@ -26,7 +26,7 @@ from dwd.system.native._native import ExtentMap, PlaceReader
 from dwd.system.runtime.background import run_periodic
 from dwd.system.runtime.place_readers import MAINTENANCE_S, STALL_S, maintain, new_reader, reads_max
 from dwd.wire.messages import MapNeighbors, MapReads, NeighborMap, Neighbors, ReadMap, ReadNeighbors, ReportReads
-from dwfs.cache.native_policy import slow_lanes
+from dwfs.cache.native_policy import Congestion, slow_lanes
 from dwfs.client.client import Client
 from dwfs.client.replies import expect
 
@@ -66,6 +66,7 @@ class MappedRanges:
         self._reported_at = self._hidden_until = self._unreachable_until = -math.inf
         self._unreported_bytes = self._partition = 0
         self._used = trio.Event()
+        self.congestion: Final = Congestion()
 
     @cached_property
     def reader(self) -> PlaceReader:
@@ -80,6 +81,11 @@ class MappedRanges:
     def has_unreachable_nodes(self) -> bool:
         """Whether a node that the daemon considers healthy could not be dialed recently."""
         return trio.current_time() < self._unreachable_until
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the volume has maps, and they are not paused because of congestion."""
+        return self._client.version >= MAPPED_READS and trio.current_time() >= self.congestion.paused_until
 
     async def run(self) -> None:
         """Maintain the reader from its first use, until cancelled."""
@@ -103,7 +109,7 @@ class MappedRanges:
 
         `client` is the session that has the file, if it is another one, such as that of a snapshot.
         """
-        if self._client.version < MAPPED_READS:
+        if not self.is_usable:
             return None
         try:
             request = MapReads(inode.number, offset, length, *await self._credentials())
@@ -117,6 +123,8 @@ class MappedRanges:
 
     async def read(self, number: InodeNumber, places: ExtentMap, offset: int, length: int) -> memoryview:
         """Return a range that the map covers, of at most READ_BYTES_MAX. Raises OSError."""
+        if not self.is_usable:
+            raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
         # a late thread keeps the buffer
         buffer = memoryview(STAGED.allocate(length)) if length >= _POOLED_BYTES_MIN else memoryview(uncleared(length))
         try:
@@ -124,11 +132,13 @@ class MappedRanges:
                 await trio.to_thread.run_sync(
                     self.reader.read_into, places, offset, buffer, limiter=self._threads, abandon_on_cancel=True
                 )
+                self.congestion.record_timely(1)
                 self.count(number, length)
                 self.report()
                 return buffer
         finally:
             self.review()
+        self.congestion.record_late(trio.current_time())
         raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
 
     async def read_neighbors(self, number: InodeNumber) -> tuple[Neighbors, memoryview]:

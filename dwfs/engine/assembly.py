@@ -203,6 +203,7 @@ class Engine:
             pages=self.pages,
             filler=self.feeder,
             unchecked_until=self._unchecked_until,
+            is_enabled=not options.strict_atime,
         )
         self.writeback = MetadataWriteback(
             **common,

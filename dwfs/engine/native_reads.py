@@ -4,6 +4,7 @@ A read of a large, clean and trusted file that comes to Python obtains maps and 
 With a disk cache, native threads answer only its hits, because Python must store what they would otherwise fetch.
 """
 
+import errno
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
@@ -13,7 +14,6 @@ from typing import Final, TypeAlias
 import trio
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.model.cluster_version import MAPPED_READS
 from dwd.model.errors import DwError
 from dwd.model.ids import InodeNumber
 from dwd.model.inode import Inode
@@ -64,7 +64,9 @@ class NativeReads:
         pages: PageCache,
         filler: PageCacheFiller,
         unchecked_until: Callable[[FileHandle], float],
+        is_enabled: bool,
     ) -> None:
+        self._is_enabled = is_enabled
         self._client, self._coherence, self._inodes, self._handles = client, coherence, inodes, handles
         self._disk, self._pages, self._filler, self._unchecked_until = disk, pages, filler, unchecked_until
         self.ranges: Final = MappedRanges(client)
@@ -73,7 +75,7 @@ class NativeReads:
     @asynccontextmanager
     async def serving(self, device: int, repeat: Callable[[bytes], None]) -> AsyncIterator[KernelReads]:
         """Yield the object to which the kernel's requests are offered. `repeat` gets those that it gives back."""
-        rules = GrantRules(self._coherence.leases.clock, self._until, self._record)
+        rules = GrantRules(self._coherence.leases.clock, self._until, self._record, self._record_returned)
         with closing(ReadGrants(self.ranges, self._coherence.watch, rules, device, repeat)) as grants:
             async with trio.open_nursery() as self._nursery:
                 self._stored = FileMaps(self.ranges.map, grants.window_changed, rules.clock, self._nursery)
@@ -140,7 +142,7 @@ class NativeReads:
 
     def request_neighbors(self, number: InodeNumber) -> Call:
         """Start the equivalent of ReadNeighbors, like `Client.request`."""
-        if self._grants is None or self._client.version < MAPPED_READS:
+        if not self._uses_maps:
             return self._client.request(ReadNeighbors(number))
         return self._start(ReadNeighbors(number), partial(self.ranges.read_neighbors, number))
 
@@ -160,8 +162,12 @@ class NativeReads:
         if call.on_complete is not None:
             call.on_complete(call)
 
+    @property
+    def _uses_maps(self) -> bool:
+        return self._is_enabled and self._grants is not None and self.ranges.is_usable
+
     def _is_mappable(self, inode: Inode) -> bool:
-        if self._grants is None or inode.size < FILE_BYTES_MIN or inode.changed >= SPECULATIVE or is_sampled():
+        if not self._uses_maps or inode.size < FILE_BYTES_MIN or inode.changed >= SPECULATIVE or is_sampled():
             return False
         known = self._inodes.known(inode.number)
         return known is not None and known.changed == inode.changed and self._handles.is_open(inode.number)
@@ -171,7 +177,7 @@ class NativeReads:
 
     def _until(self, fh: int) -> float:
         handle, leases = self._handles.file(fh), self._coherence.leases
-        if not self._client.is_connected:
+        if not (self._client.is_connected and self.ranges.is_usable):
             return -math.inf
         trusted_until = leases.clock() + _GRANT_S if self._coherence.exclusive else leases.valid_until(handle.number)
         return min(trusted_until, self._unchecked_until(handle))
@@ -184,5 +190,12 @@ class NativeReads:
             DISK.hits += usage.reads
         else:
             self.ranges.count(file.inode.number, usage.bytes)
+            self.ranges.congestion.record_timely(usage.reads)
         if self._coherence.exclusive and usage.bytes <= usage.reads * SMALL_BYTES_MAX:
             self._filler.missed(self._inodes.known(file.inode.number) or file.inode, usage.reads)
+
+    def _record_returned(self, maps: FileMaps | None, error: int) -> None:
+        if maps is not self._cached:  # a full disk cache overwrites mapped chunks, which is an ordinary miss
+            NATIVE.returned += 1
+            if error == errno.ETIMEDOUT:
+                self.ranges.congestion.record_late(trio.current_time())

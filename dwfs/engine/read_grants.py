@@ -22,7 +22,6 @@ from dwfs.cache.change_watch import ChangeWatch
 from dwfs.cache.native_policy import STREAM_BYTES_MIN, WINDOW_BYTES, Usage
 from dwfs.client.mapped_ranges import MappedRanges
 from dwfs.engine.file_maps import FileMaps, MappedFile
-from dwfs.engine.metrics import NATIVE
 
 _TICK_S: Final = 0.05
 _GRANTS_MAX: Final = 1024  # further handles are served by Python
@@ -38,6 +37,7 @@ class GrantRules(NamedTuple):
     clock: Callable[[], float]  # CLOCK_BOOTTIME
     until: Callable[[int], float]  # until when a handle's reads need no check
     on_reads: Callable[[int, FileMaps, MappedFile, Usage], None]  # takes the thread that opened the handle
+    on_returned: Callable[[FileMaps | None, int], None]  # takes the maps of the grant, if it remains, and an errno
 
 
 @attrs.define(eq=False)
@@ -139,10 +139,10 @@ class ReadGrants:
             await trio.lowlevel.wait_readable(self._wakeup)
             os.eventfd_read(self._wakeup)
         for request, fh, offset, error in self.kernel.take_back(STALL_S):
-            NATIVE.returned += 1
             self._repeat(request)
-            if fh in self._grants and error != errno.ESTALE:
-                grant = self._grants[fh]
+            grant = self._grants.get(fh)
+            self._rules.on_returned(None if grant is None else grant.maps, error)
+            if grant is not None and error != errno.ESTALE:
                 grant.failures += 1
                 grant.maps.failed(grant.file, offset // WINDOW_BYTES, error)
         if self._next_tick == math.inf or trio.current_time() >= self._next_tick:

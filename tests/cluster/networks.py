@@ -99,6 +99,11 @@ class Networks:
         """Undo drop()."""
         self._set_neighbor(sender, receiver, _mac_address(receiver))
 
+    def throttle(self, number: int, mbit_per_s: int) -> None:
+        """Limit the rate of the packets to a node."""
+        shape = ("root", "tbf", "rate", f"{mbit_per_s}mbit", "burst", "128kb", "latency", "50ms")
+        subprocess.run(["tc", "-n", self._hub, "qdisc", "replace", "dev", f"port{number}", *shape], check=True)
+
     def _set_neighbor(self, sender: int, receiver: int, mac_address: str) -> None:
         name, address = self.nodes[sender - 1], self._address(receiver)
         _ip("-n", name, "neigh", "replace", address, "lladdr", mac_address, "nud", "permanent", "dev", "eth0")

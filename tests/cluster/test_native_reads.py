@@ -116,6 +116,14 @@ def ticket_bytes(cluster):
     return sum(counters(cluster.machines, "dwfs_ticket_read_bytes_total"))
 
 
+def test_a_mount_with_strict_atime_uses_no_maps_even_to_read_ahead(cluster, node, mount):
+    remote = mount(node.address, "--token", scoped(node, "--path", "/own").token, "-o", "strictatime")
+    before = ticket_bytes(cluster)
+    for _ in range(3):
+        assert (remote.path / "large").read_bytes() == CONTENT
+    assert ticket_bytes(cluster) == before
+
+
 def first_shards(cluster):
     return {shard for machine in cluster.machines for shard in machine.data.parent.rglob("shards/*/*.0")}
 

@@ -8,7 +8,7 @@ from dwd.model.units import GIB, KIB, MIB
 from dwfs.cache.coherence import Coherence
 from dwfs.cache.inodes import SPECULATIVE, InodeCache
 from dwfs.cache.leases import Lease, Leases
-from dwfs.cache.native_policy import Usage, is_worth_mapping, slow_lanes
+from dwfs.cache.native_policy import Congestion, Usage, is_worth_mapping, slow_lanes
 
 FILE = replace(Inode(*[0] * (len(Inode.__struct_fields__) - len(Inode.__struct_defaults__))), number=9, content=3)
 EVENTS = {
@@ -52,3 +52,26 @@ def test_only_slow_predictable_reads_without_the_kernels_read_ahead_need_the_mou
 def test_a_lane_is_slow_only_beside_faster_ones():
     assert slow_lanes({1: 0.002, 2: 0.003, 3: 0.3}) == [3]
     assert slow_lanes({1: 0.2, 2: 0.2, 3: 0.3}) == slow_lanes({1: 0.0001, 2: 0.01}) == slow_lanes({}) == []
+
+
+@pytest.mark.parametrize(
+    ("late_at", "timely", "is_paused"),
+    [((0, 0.5, 1), 9, True), ((0,) * 50, 0, False), ((0, 0.5, 1), 20, False), ((0, 11, 22), 0, False)],
+    ids=["lasting", "one stall", "a small share", "far apart"],
+)
+def test_maps_pause_only_if_many_reads_stay_late(late_at, timely, is_paused):
+    congestion = Congestion()
+    for now in late_at:
+        congestion.record_timely(timely)
+        congestion.record_late(now)
+    assert (congestion.paused_until > late_at[-1]) == is_paused
+
+
+def test_the_pause_doubles_up_to_a_limit_while_congestion_recurs():
+    congestion, now, pauses = Congestion(), 0, []
+    for calm_s in (0, 0, 0, 0, 0, 0, 1000):
+        for delay_s in (calm_s, calm_s + 1, calm_s + 2, calm_s + 3):
+            congestion.record_late(now + delay_s)
+        pauses.append(congestion.paused_until - (now + calm_s + 1))
+        now = congestion.paused_until
+    assert pauses == [30, 60, 120, 240, 480, 480, 30]
