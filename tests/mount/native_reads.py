@@ -35,11 +35,25 @@ def until_native(top, pread, offset=0):
     )
 
 
+def until_mapped(top, pread, length):
+    """Read a file until its map has no gap. The first map omits a node that has only just connected."""
+
+    def python_reads():
+        total, native = read_counts(top)
+        return total - native
+
+    def is_mapped():
+        before = python_reads()
+        return all(pread(offset, 128 << 10) for offset in range(0, length, 512 << 10)) and python_reads() == before
+
+    wait_until(is_mapped, "a map of the whole file")
+
+
 def native_share(top, name, content):
     """Read a leased file as a stream and at random, and return the share of the requests that ran no Python."""
     rng = random.Random(1)
     with uncached(top / name) as pread:
-        until_native(top, pread)
+        until_mapped(top, pread, len(content))
     before = read_counts(top)
     with (top / name).open("rb") as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

@@ -34,7 +34,9 @@ for _ in range(64):
 
 def _waits_for_a_page(pid: int) -> bool:
     try:
-        wait_channels = [(task / "wchan").read_text() for task in Path(f"/proc/{pid}/task").iterdir()]
+        tasks = Path(f"/proc/{pid}/task").iterdir()
+        others = (task for task in tasks if (task / "comm").read_text() != "native-read\n")  # those wait for a shard
+        wait_channels = [(task / "wchan").read_text() for task in others]
     except (FileNotFoundError, ProcessLookupError):  # a thread has ended
         return False
     return any("folio" in channel or "page" in channel for channel in wait_channels)

@@ -14,6 +14,7 @@ from tests.mount.leases import stopped
 from tests.mount.native_reads import native_share, read_counts, uncached, until_native
 from tests.mount.volume import durably, run, wait_until
 from tests.mount.warmup import counters
+from tests.sharing.workers import kill_worker, reload_worker
 from tests.unit.fixtures.storage_node import flip
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -106,6 +107,26 @@ def test_both_paths_agree_during_changes_and_recalls(volume, writer):
 def test_a_lone_mount_reads_its_own_changes(volume):
     for change in (overwrite, truncate, append, punch, clone):
         compare_during(change, *[volume.path / change.__name__] * 3, random.Random(2))
+
+
+@pytest.mark.parametrize("replace_worker", [reload_worker, pytest.param(kill_worker, marks=pytest.mark.long)])
+def test_native_reads_continue_with_the_next_worker(volume, replace_worker):
+    durably(volume.path / "f", content := os.urandom(3 * MIB))
+    is_replaced = threading.Event()
+
+    def keep_reading():
+        while not is_replaced.is_set():
+            assert whole(pread) == content
+
+    with uncached(volume.path / "f") as pread, ThreadPoolExecutor() as pool:
+        until_native(volume.path, pread)
+        reading = pool.submit(keep_reading)
+        try:
+            replace_worker(volume.path)
+        finally:
+            is_replaced.set()
+        reading.result()
+        until_native(volume.path, pread)
 
 
 def data_shards(volume):
