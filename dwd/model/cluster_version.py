@@ -82,7 +82,6 @@ FEATURES: Final = {
         "scoped tokens",
         "audited mounts",
         "mounts on standbys",
-        "direct reads",
         "disk caches that survive a remount",
         "leaving a group of regions",
         "snapshots, retention and quotas with regions or groups",
@@ -96,6 +95,7 @@ FEATURES: Final = {
     ),
     UPLOAD_POLICIES: (
         "local journals, which keep closed files when a mount fails",
+        "native reads",
         "exact free space with a trash that shares data",
         "uploads that keep a file's protection mode",
         "regions that recover from a wrong clock",
