@@ -82,7 +82,7 @@ def seconds(action: Callable[[], object]) -> float:
     return time.perf_counter() - began
 
 
-def measure_round(client: BaseClient, number: int, large: bytes) -> dict[str, float]:
+def measure_round(client: BaseClient, number: int, large: bytes, *, only_large: bool) -> dict[str, float]:
     """Return the rates of one round."""
 
     def put(key: str, body: bytes = large[: 4 * KIB]) -> None:
@@ -100,7 +100,7 @@ def measure_round(client: BaseClient, number: int, large: bytes) -> dict[str, fl
     rates = {"large PUT, MiB/s": len(large) / MIB / seconds(lambda: put(f"large-{number}", large))}
     os.sync()  # so that the writeback of a server that does not sync is charged to no later row
     rates["large GET, MiB/s"] = len(large) / MIB / seconds(lambda: get(f"large-{number}", len(large)))
-    for threads in (1, THREADS):
+    for threads in () if only_large else (1, THREADS):
         rates[f"4 KiB PUT/s, {threads} at once"] = rate(put, threads)
         rates[f"4 KiB GET/s, {threads} at once"] = rate(get, threads)
     return rates
@@ -109,7 +109,10 @@ def measure_round(client: BaseClient, number: int, large: bytes) -> dict[str, fl
 def compare(clients: dict[str, BaseClient], args: argparse.Namespace) -> dict[str, dict[str, float]]:
     """Return the median rates of each server."""
     large = os.urandom(args.mib * MIB)
-    rounds = [{name: measure_round(client, n, large) for name, client in clients.items()} for n in range(args.rounds)]
+    rounds = [
+        {name: measure_round(client, n, large, only_large=args.only_large) for name, client in clients.items()}
+        for n in range(args.rounds)
+    ]
     rows = rounds[0]["dwfs"]
     return {name: {row: statistics.median(rates[name][row] for rates in rounds) for row in rows} for name in clients}
 
@@ -137,10 +140,11 @@ def measure(work: Path, args: argparse.Namespace) -> tuple[dict[str, dict[str, f
     """Return the rates of both servers, and the metrics of the gateway alone."""
     (root,) = systems.directories(work, "dwfs")
     volume = Volume(root, root / "data")
+    key_counts = () if args.only_large else KEY_COUNTS
     with ExitStack() as stack:
         stack.callback(lambda: print(*volume.end(), sep="\n", file=sys.stderr))
         mount = volume.mount()
-        for count in KEY_COUNTS:
+        for count in key_counts:
             (mount / f"keys-{count}").mkdir()
             for index in range(count):
                 (mount / f"keys-{count}" / f"key-{index}").touch()
@@ -151,7 +155,7 @@ def measure(work: Path, args: argparse.Namespace) -> tuple[dict[str, dict[str, f
         client.create_bucket(Bucket=BUCKET)
         with seaweedfs(work) as peer:
             rates = compare({"dwfs": client, "seaweedfs": peer}, args)
-        alone = {f"list {count} keys, s": listing_seconds(client, f"keys-{count}", count) for count in KEY_COUNTS}
+        alone = {f"list {count} keys, s": listing_seconds(client, f"keys-{count}", count) for count in key_counts}
         alone[f"peak RSS for {args.gib} GiB, MiB"] = peak_mib_of_transfer(gateway, user, args.gib)
     return rates, alone
 
@@ -163,6 +167,7 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--rounds", metavar="N", type=positive, default=3, help="default: 3")
     parser.add_argument("--mib", metavar="N", type=positive, default=512, help="size of the large object")
     parser.add_argument("--gib", metavar="N", type=positive, default=5, help="size of the transfer that measures RSS")
+    parser.add_argument("--only-large", action="store_true", help="omit the small objects and the listings")
     args = parser.parse_args(argv)
     exit_on_sigterm()
     systems.install_seaweedfs()
