@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from dwd.model.cluster_version import NEWEST
 from dwd.servers.mount import prefetch
 from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.storage.files.read_maps import Recipient
@@ -52,6 +53,7 @@ async def replies_to_prefetch(volume, step=1, *, has_certificate=True):
         return call.reply
 
     client = Mock(request=lambda request: Mock(request=request, reply=None), wait_for_reply=wait_for_reply)
+    client.version = NEWEST
     client.data_identities.current = AsyncMock(return_value=volume if has_certificate else None)
     neighbors, data = await mapped_ranges.MappedRanges(client).read_neighbors(first)
     expected = {number: DATA[volume.starts[number] :][:FILE_BYTES] for number in allowed}
