@@ -92,6 +92,7 @@ jobs:
           - security
           - sharing
           - simulation
+          - system_simulation
           - unit
     steps:
       - name: Install what the checkout and the tests assume

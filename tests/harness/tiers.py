@@ -6,7 +6,9 @@ import pytest
 
 from tests.harness.sizes import LONG
 
-DETERMINISTIC_AREAS: Final = frozenset({"architecture", "lease_simulation", "properties", "simulation", "unit"})
+DETERMINISTIC_AREAS: Final = frozenset(
+    {"architecture", "lease_simulation", "properties", "simulation", "system_simulation", "unit"}
+)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

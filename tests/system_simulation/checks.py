@@ -1,0 +1,146 @@
+"""What must hold once the faults have ended. Shards are counted on the disks, since a daemon's count can be wrong."""
+
+from collections import defaultdict
+from pathlib import Path
+
+from dwd.model.protection import parse_protection
+from tests.system_simulation.deployment import DIRECTORIES, Deployment
+from tests.system_simulation.history import HISTORY
+from tests.system_simulation.machine.disks import Disk
+from tests.system_simulation.machine.scheduler import now, sleep
+from tests.system_simulation.mounts import Mount
+from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_until
+from tests.system_simulation.programs import COUNTER, LOG, Workload, check_log, read_or_none
+
+_RETURN_S = 1500.0  # two periods of the slowest repair
+_SPACE_S = 4500.0  # an hourly sweep, and its second check
+
+# These record the past, or wait for an operator's decision.
+_LASTING_CODES = {
+    *("DWFS_PRIVILEGE_CHANGED", "DWFS_CLOCK_JUMPED", "DWFS_LOCKS_LOST", "DWFS_CHANGES_UNAPPLIED", "DWFS_ANOMALY"),
+    *("DWFS_REGION_UNSHIPPED", "DWFS_UNKNOWN_SHARDS", "DWFS_VOLUME_FILLS", "DWFS_MASS_DELETION", "DWFS_MASS_REWRITE"),
+    *("DWFS_SLO_BUDGET_EXHAUSTED", "DWFS_SLO_BUDGET_LOW", "DWFS_SLO_FAST_BURN", "DWFS_SLO_SLOW_BURN"),
+    *("DWFS_SCRUB_LATE", "DWFS_TRASH_PURGED_EARLY", "DWFS_AUDIT_GAP", "DWFS_RETENTION_CLOCK_BEHIND"),
+}
+
+
+def shards_on_disks(region: Region) -> dict[str, dict[int, list[tuple[Node, Path]]]]:
+    """Return the places of each index of each segment."""
+    shards = defaultdict(lambda: defaultdict(list))
+    for node in region.nodes:
+        for path in (path for brick in node.bricks for path in sorted(brick.glob("shards/*/*"))):
+            segment, _, index = path.name.partition(".")
+            shards[segment][int(index)].append((node, path))
+    return shards
+
+
+def _problem(node: Node) -> str:
+    status = node.dwd("status")
+    findings = [found for found in node.dwd("health detail")["findings"] if found["code"] not in _LASTING_CODES]
+    if findings:
+        return "; ".join(f"{found['code']}: {found['evidence']}" for found in findings)
+    if node.region.is_witness or (status["healing"]["state"] == "whole" and not status["conversions"]):
+        return ""
+    return f"{status['healing']} {status['conversions']}"
+
+
+def _require_healthy(region: Region) -> bool:
+    for node in region.nodes:
+        if problem := _problem(node):
+            raise CommandFailed("unhealthy", f"{node} reports {problem}")
+    return True
+
+
+def wait_until_protected(deployment: Deployment) -> None:
+    """Wait until every node reports no problem, and then require that the disks agree."""
+    for region in deployment.regions:
+        wait_until(lambda: _require_healthy(region), f"{region} is healthy", _RETURN_S, "protection returns")  # noqa: B023
+
+
+def _missing_shards(region: Region) -> set[str]:
+    segments = region.dwd("where", "/", "--limit", 1000)["segments"]
+    shards, problems = shards_on_disks(region), set()
+    for row in segments:
+        mode, found = parse_protection(row["protection"]), shards[row["segment"]]
+        if missing := [index for index in range(len(row["bricks"])) if index not in found]:
+            problems.add(f"segment {row['segment']} ({mode.name}) lacks the shards {missing}")
+        elif len(region.nodes) > 2:
+            for node in region.nodes:
+                elsewhere = [index for index, places in found.items() if any(other is not node for other, _ in places)]
+                if len(elsewhere) < mode.k:
+                    problems.add(f"segment {row['segment']} ({mode.name}) would be lost with {node}")
+    return problems
+
+
+def check_shards(deployment: Deployment) -> None:
+    """A report is a moment old, so only a problem that outlasts a second report counts."""
+    for region in deployment.data_regions:
+        if problems := _missing_shards(region):
+            sleep(5.0)
+            wait_until_protected(deployment)
+            problems &= _missing_shards(region)
+        HISTORY.require(
+            not problems, "health agrees with the disks", f"{region} is healthy, but {sorted(problems)[:5]}"
+        )
+
+
+def check_repair_has_begun(region: Region, disk: Disk) -> None:
+    """Require that no segment still waits for an offline disk, if other disks could take its shards."""
+    bricks = region.dwd("brick ls")["bricks"]
+    if len(bricks) > 6:
+        healing = region.dwd("heal status")
+        HISTORY.require(not healing["away"], "protection returns", f"the repair still waits for {disk.path}: {healing}")
+
+
+def check_contents(workload: Workload, mount: Mount) -> None:
+    """Read everything through a mount, after all mounts have applied their journals."""
+    has_kept_changes = any(other.exists("/lost+found") for other in workload.deployment.mounts)
+    for file in workload.files:
+        observation = file.watch()
+        observation.first = observation.first if has_kept_changes else max(observation.first, file.eventual)
+        objection = observation.objection(read_or_none(mount, file.path))
+        HISTORY.require(not objection, "acknowledged data is readable", f"in the end, on {mount}, {objection}")
+    known = {LOG, COUNTER, *(file.path for file in workload.files)}
+    for path in (f"{directory}/{name}" for directory in DIRECTORIES for name in mount.listdir(directory)):
+        HISTORY.require(path in known, "results are right", f"nobody has created {path}")
+    check_log(workload, mount.read_file(LOG))
+    count, stored = int(mount.read_file(COUNTER) or 0), max(workload.counts, default=0)
+    HISTORY.require(count >= stored, "acknowledged data is readable", f"the counter is {count}, but was {stored}")
+    for snapshot in workload.snapshots:
+        for expected in snapshot.expected if snapshot.region is mount.region else ():
+            workload.read_snapshot(mount, snapshot, expected)
+
+
+def check_fsck(region: Region) -> None:
+    findings = [found for found in region.dwd("fsck")["findings"] if "stray" not in str(found)]
+    HISTORY.require(not findings, "fsck is clean", f"{region}: {findings[:5]}")
+
+
+def _remove_tree(mount: Mount, directory: str) -> None:
+    for name in mount.listdir(directory):
+        try:
+            mount.unlink(f"{directory}/{name}")
+        except IsADirectoryError:
+            _remove_tree(mount, f"{directory}/{name}")
+    mount.sync_directory(directory)
+
+
+def check_space_returns(deployment: Deployment) -> None:
+    """Delete all files and snapshots, and wait until no disk has a shard."""
+    _remove_tree(deployment.mounts[0], "")
+    began = now()
+
+    def is_empty(region: Region) -> bool:
+        for snapshot in region.dwd("snapshot ls")["snapshots"]:
+            region.dwd("snapshot rm", snapshot["name"])
+        if deployment.plan.has_trash and region.dwd("trash status")["inodes"]:
+            region.dwd("trash empty")
+        if "DWFS_UNKNOWN_SHARDS" in region.dwd("health")["codes"]:
+            region.dwd("brick purge")
+        if shards := shards_on_disks(region):
+            places = [str(path) for found in shards.values() for places in found.values() for _, path in places]
+            raise CommandFailed("shards", f"{len(places)} remain, such as {places[:4]}")
+        return True
+
+    for region in deployment.data_regions:
+        wait_until(lambda: is_empty(region), f"{region} has no shards", _SPACE_S - (now() - began), "space returns")  # noqa: B023

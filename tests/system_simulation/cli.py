@@ -1,0 +1,127 @@
+"""`scripts/simulate`: run seeds, and print how to replay and reduce each one that fails."""
+
+import argparse
+import itertools
+import json
+import os
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from tests.system_simulation import runner
+from tests.system_simulation.plan import TOPOLOGIES, Plan, choose
+from tests.system_simulation.reverts import REVERTS, revert
+
+_clock = time.monotonic  # the real one
+_STORY_LINES = 150
+
+
+def _numbers(text: str) -> list[int]:
+    """Parse a list such as 1,4..7, which includes both ends."""
+    ranges = (part.partition("..") for part in text.split(",") if part.strip())
+    return [number for first, _, last in ranges for number in range(int(first), int(last or first) + 1)]
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="scripts/simulate", description="Simulate the whole system from seeds.")
+    add = parser.add_argument
+    add("--seeds", type=_numbers, metavar="A..B", help="the seeds to run (default: new ones, for --minutes)")
+    add("--minutes", type=float, metavar="M", help="start no seed after this much real time")
+    add("--topology", choices=TOPOLOGIES, help="run only the seeds that choose this deployment")
+    add("--steps", type=_numbers, metavar="N,N", help="keep only these faults and commands of the plan")
+    add("--reduce", action="store_true", help="after a failure, search for fewer steps that break the same rule")
+    add("--trace", action="store_true", help="print the whole history, with every call and log message")
+    add("--plan", action="store_true", help="print what the seeds choose, and run nothing")
+    add("--first", action="store_true", help="stop at the first failure")
+    add("--revert", choices=REVERTS, help="undo an earlier fix in memory, to see whether the seeds notice")
+    add("--jobs", type=int, default=len(os.sched_getaffinity(0)), metavar="N", help="seeds to run at once")
+    add("--json", action="store_true", help="print one JSON object for each seed")
+    return parser
+
+
+def _run_of(plan: Plan) -> tuple[int, runner.Script]:
+    from tests.system_simulation.simulation import simulate
+
+    return plan.seed, partial(simulate, plan)
+
+
+def reduce(plan: Plan, failure: runner.Outcome) -> tuple[Plan, runner.Outcome]:
+    """Leave out ever smaller runs of steps while the same rule is broken."""
+    size = len(plan.steps)
+    while size:
+        numbers, start = [step.number for step in plan.steps], 0
+        while start < len(numbers):
+            kept = numbers[:start] + numbers[start + size :]
+            if (outcome := runner.run(*_run_of(plan.only(kept)))).rule == failure.rule:
+                plan, failure, numbers = plan.only(kept), outcome, kept
+            else:
+                start += size
+        size //= 2
+    return plan, failure
+
+
+def _replay_command(plan: Plan, reverted: str | None) -> str:
+    words = ["scripts/simulate", "--seeds", str(plan.seed)]
+    if plan.steps != choose(plan.seed).steps:
+        words += ["--steps", ",".join(str(step.number) for step in plan.steps) or "''"]
+    return " ".join([*words, *(["--revert", reverted] if reverted else ())])
+
+
+def _report(plan: Plan, outcome: runner.Outcome, options: argparse.Namespace) -> None:
+    replay = _replay_command(plan, options.revert)
+    if options.json:
+        fields = {name: value for name, value in vars(outcome).items() if name != "lines"}
+        history = outcome.story(with_details=options.trace).splitlines() if options.trace or outcome.rule else []
+        print(json.dumps({**fields, "topology": plan.topology, "replay": replay, "history": history}), flush=True)
+        return
+    if options.trace or outcome.rule:
+        lines = outcome.story(with_details=options.trace).splitlines()
+        print(plan, *(lines if options.trace else lines[-_STORY_LINES:]), sep="\n")
+    times = f"{outcome.simulated_s:.0f} s in {outcome.real_s:.1f} s"
+    print(
+        f"seed {plan.seed} ({plan.topology}): {(outcome.rule and 'FAILED') or 'passed'}, {times}, trace {outcome.digest}"
+    )
+    if outcome.rule:
+        print(f"  {outcome.rule}: {outcome.violation}\n  replay: {replay} --trace\n  reduce: {replay} --reduce")
+    sys.stdout.flush()
+
+
+def _plans(options: argparse.Namespace) -> Iterator[Plan]:
+    seeds: Iterable[int] = options.seeds or itertools.count(int.from_bytes(os.urandom(4)))
+    deadline = _clock() + 60 * (options.minutes or float("inf"))
+    chosen = (plan for plan in map(choose, seeds) if options.topology in {None, plan.topology})
+    plans = (plan if options.steps is None else plan.only(options.steps) for plan in chosen)
+    return itertools.takewhile(lambda _: _clock() < deadline, plans)
+
+
+def main() -> int:
+    parser = _parser()
+    options = parser.parse_args()
+    if not (options.seeds or options.minutes):
+        parser.error("give --seeds or --minutes")
+    plans, started, passed, failed, reached = _plans(options), {}, 0, [], Counter()
+    if options.plan:
+        print(*itertools.islice(plans, len(options.seeds or [0])), sep="\n\n")
+        return 0
+    if options.revert:
+        revert(options.revert)
+    runner.prepare()
+    for outcome in runner.run_all((_run_of(started.setdefault(plan.seed, plan)) for plan in plans), options.jobs):
+        plan = started[outcome.seed]
+        reached.update(outcome.reached)
+        passed += not outcome.rule
+        _report(*(reduce(plan, outcome) if outcome.rule and options.reduce else (plan, outcome)), options)
+        if outcome.rule:
+            failed.append(plan.seed)
+            if options.first:
+                break
+    if not options.json:
+        print("reached:", ", ".join(f"{name} {count}" for name, count in sorted(reached.items())))
+        print(f"{passed} seeds passed, {len(failed)} failed", *sorted(failed))
+    return 1 if failed or not passed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,169 @@
+"""What a seed chooses: a deployment with its features, a workload, and a schedule of faults and admin commands."""
+
+import random
+from dataclasses import dataclass, replace
+
+MIB = 1 << 20
+TOPOLOGIES = ("single", "three", "five", "regions")
+
+# Each kind has its weight, and its shortest and longest duration in seconds.
+_FAULTS = {
+    "kill": (5, 0.1, 40),
+    "stop": (2, 0.1, 20),
+    "pause": (5, 0.5, 70),
+    "crash host": (3, 2, 70),
+    "reset connections": (1, 0, 0),
+    "isolate": (3, 1, 70),
+    "one-way partition": (3, 1, 50),
+    "partition": (2, 1, 50),
+    "slow network": (1, 5, 40),
+    "slow disk": (2, 5, 40),
+    "hung disk": (2, 2, 90),
+    "failing disk": (2, 2, 60),
+    "unplugged disk": (2, 2, 60),
+    "flapping disk": (2, 30, 200),
+    "full disks": (2, 5, 40),
+    "full metadata disk": (1, 5, 40),
+    "lost disk": (3, 1, 20),
+    "damaged shards": (3, 0, 0),
+    "lost node": (1, 1, 20),
+    "clock jump": (2, 5, 60),
+    "old copy": (2, 3, 30),
+    "long outage": (1, 100, 700),
+    "kill mount": (2, 0.1, 30),
+    "pause mount": (2, 0.5, 40),
+    "remount": (1, 0, 0),
+    "pause group": (5, 5, 60),
+    "kill group": (2, 0, 0),
+    "isolate region": (8, 2, 70),
+    "kill region": (3, 2, 70),
+}
+_COMMANDS = {
+    "reports": 3,
+    "snapshot": 4,
+    "transfer": 3,
+    "scrub": 2,
+    "fsck": 1,
+    "protect": 2,
+    "drain": 2,
+    "weigh": 1,
+    "add brick": 1,
+    "add node": 3,
+    "rotate CA": 1,
+    "split": 6,
+    "move": 4,
+    "pause region": 2,
+    "promote": 3,
+}
+_OF_CLUSTERS = {"isolate", "one-way partition", "partition", "lost node", "transfer", "add node"}
+_OF_GROUPS = {"pause group", "kill group", "split", "move"}
+_OF_REGIONS = {"isolate region", "kill region", "pause region", "promote"}
+
+
+@dataclass(frozen=True)
+class Step:
+    """A fault or a command. Its own seed chooses its target, so that leaving out one step changes no other."""
+
+    number: int
+    kind: str
+    at: float
+    seconds: float
+    seed: int
+
+    def __str__(self) -> str:
+        return f"{self.number}: {self.kind} at {self.at:.1f} s" + (f" for {self.seconds:.1f} s" if self.seconds else "")
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    topology: str
+    region_sizes: tuple[int, ...]  # the witness is last
+    disk_sizes: tuple[int, ...]  # to choose from
+    protection: str
+    is_encrypted: bool
+    compresses: bool
+    has_groups: bool
+    has_trash: bool
+    allows_degraded_writes: bool
+    has_short_timers: bool
+    snapshot_entries: int  # of the Raft log
+    mounts: tuple[tuple[str, ...], ...]  # the options of each, among them "client-only"
+    operations_per_s: float  # of all programs together
+    sync_s: float
+    latency_s: float
+    stall_s: float
+    network_bytes_per_s: float
+    buffer_bytes: int
+    is_serial: bool  # one fault at a time, which most calls must survive
+    seconds: float
+    steps: tuple[Step, ...]
+
+    def only(self, numbers: list[int]) -> "Plan":
+        return replace(self, steps=tuple(step for step in self.steps if step.number in numbers))
+
+    def __str__(self) -> str:
+        settings = ", ".join(f"{name}={value}" for name, value in vars(self).items() if name != "steps")
+        return "\n".join((settings, *map(str, self.steps)))
+
+
+def choose(seed: int) -> Plan:
+    draw = random.Random(f"plan {seed}")
+    topology = draw.choices(TOPOLOGIES, (2, 5, 2, 4))[0]
+    sizes = {"single": (1,), "three": (3,), "five": (5,)}.get(topology) or (*draw.choice(((1, 1), (3, 1), (3, 3))), 1)
+    has_groups = topology != "regions" and draw.random() < 0.4
+    is_serial = draw.random() < 0.5
+    seconds = draw.choice((40, 60, 90))
+    modes = ("4+2", "4+2", "Replica3") if sizes[0] == 1 else ("4+2", "4+2", "2+1", "Replica2", "Replica3")
+    return Plan(
+        seed=seed,
+        topology=topology,
+        region_sizes=sizes,
+        disk_sizes=draw.choice(((1024 * MIB,), (1024 * MIB,), (512 * MIB, 1024 * MIB, 4096 * MIB))),
+        protection=draw.choice(modes if 1 not in sizes[:2] or len(sizes) == 1 else modes[:2]),
+        is_encrypted=draw.random() < 0.25,
+        compresses=draw.random() < 0.25,
+        has_groups=has_groups,
+        has_trash=topology != "regions" and draw.random() < 0.2,
+        allows_degraded_writes=draw.random() < 0.5,
+        has_short_timers=draw.random() < 0.9,
+        snapshot_entries=draw.choice((100, 1000, 100_000)),
+        mounts=tuple(_mount_options(draw) for _ in range(draw.choice((1, 2, 2, 3, 4)) + (topology == "regions"))),
+        operations_per_s=draw.choice((1.0, 2.0, 2.0, 4.0)),
+        sync_s=draw.choice((0.0002, 0.002, 0.01)),
+        latency_s=draw.choice((50e-6, 200e-6, 1e-3)),
+        stall_s=draw.choice((0.0, 0.02, 0.1)),
+        network_bytes_per_s=draw.choice((1e7, 1e8, 1e9)),
+        buffer_bytes=draw.choice((MIB // 16, MIB, 4 * MIB)),
+        is_serial=is_serial,
+        seconds=seconds,
+        steps=_steps(draw, sizes, seconds, has_groups=has_groups, is_serial=is_serial),
+    )
+
+
+def _mount_options(draw: random.Random) -> tuple[str, ...]:
+    chances = {"client-only": 0.35, "hard": 0.15, "flush_on_close": 0.1, "cache_memory=16M": 0.3}
+    return tuple(option for option, chance in chances.items() if draw.random() < chance)
+
+
+def _steps(
+    draw: random.Random, sizes: tuple[int, ...], seconds: float, *, has_groups: bool, is_serial: bool
+) -> tuple[Step, ...]:
+    """Each seed uses only some kinds, because a fault that needs repeating is rare among many others."""
+    excluded = (set() if max(sizes) > 1 else _OF_CLUSTERS) | (set() if has_groups else _OF_GROUPS)
+    excluded |= set() if len(sizes) > 1 else _OF_REGIONS
+    schedule = []
+    for weights, count in (
+        ({kind: weight for kind, (weight, *_) in _FAULTS.items()}, draw.randint(2, 4 if is_serial else 8)),
+        (_COMMANDS, draw.randint(0, 6)),
+    ):
+        kinds = [kind for kind in weights if kind not in excluded]
+        chosen = draw.choices(kinds, [weights[kind] for kind in kinds], k=draw.randint(2, 6))
+        for kind in draw.choices(chosen, k=count):
+            _, shortest, longest = _FAULTS.get(kind, (0, 0, 0))
+            duration = draw.uniform(shortest, longest if draw.random() < 0.6 else min(longest, shortest + 5))
+            schedule.append((draw.uniform(2, seconds), kind, duration))
+    return tuple(
+        Step(number, kind, at, duration, draw.getrandbits(32))
+        for number, (at, kind, duration) in enumerate(sorted(schedule))
+    )
