@@ -12,7 +12,7 @@ from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_until
 from tests.system_simulation.programs import COUNTER, LOG, Workload, check_log, read_or_none
 
-_RETURN_S = 1500.0  # two periods of the slowest repair
+_RETURN_S = 700.0  # a period of the slowest repair
 _SPACE_S = 4500.0  # an hourly sweep, and its second check
 
 # These record the past, or wait for an operator's decision.

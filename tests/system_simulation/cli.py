@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 
 from tests.system_simulation import runner
-from tests.system_simulation.plan import TOPOLOGIES, Plan, choose
+from tests.system_simulation.plan import KINDS, TOPOLOGIES, Plan, choose
 from tests.system_simulation.reverts import REVERTS, revert
 
 _clock = time.monotonic  # the real one
@@ -30,6 +30,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seeds", type=_numbers, metavar="A..B", help="the seeds to run (default: new ones, for --minutes)")
     add("--minutes", type=float, metavar="M", help="start no seed after this much real time")
     add("--topology", choices=TOPOLOGIES, help="run only the seeds that choose this deployment")
+    add("--with", dest="kind", choices=KINDS, metavar="KIND", help="only the seeds that choose this fault or command")
     add("--steps", type=_numbers, metavar="N,N", help="keep only these faults and commands of the plan")
     add("--reduce", action="store_true", help="after a failure, search for fewer steps that break the same rule")
     add("--trace", action="store_true", help="print the whole history, with every call and log message")
@@ -73,16 +74,15 @@ def _report(plan: Plan, outcome: runner.Outcome, options: argparse.Namespace) ->
     replay = _replay_command(plan, options.revert)
     if options.json:
         fields = {name: value for name, value in vars(outcome).items() if name != "lines"}
-        history = outcome.story(with_details=options.trace).splitlines() if options.trace or outcome.rule else []
+        history = outcome.story(with_details=options.trace).splitlines()
         print(json.dumps({**fields, "topology": plan.topology, "replay": replay, "history": history}), flush=True)
         return
     if options.trace or outcome.rule:
         lines = outcome.story(with_details=options.trace).splitlines()
         print(plan, *(lines if options.trace else lines[-_STORY_LINES:]), sep="\n")
     times = f"{outcome.simulated_s:.0f} s in {outcome.real_s:.1f} s"
-    print(
-        f"seed {plan.seed} ({plan.topology}): {(outcome.rule and 'FAILED') or 'passed'}, {times}, trace {outcome.digest}"
-    )
+    verdict = "FAILED" if outcome.rule else "passed"
+    print(f"seed {plan.seed} ({plan.topology}): {verdict}, {times}, trace {outcome.digest}")
     if outcome.rule:
         print(f"  {outcome.rule}: {outcome.violation}\n  replay: {replay} --trace\n  reduce: {replay} --reduce")
     sys.stdout.flush()
@@ -92,6 +92,7 @@ def _plans(options: argparse.Namespace) -> Iterator[Plan]:
     seeds: Iterable[int] = options.seeds or itertools.count(int.from_bytes(os.urandom(4)))
     deadline = _clock() + 60 * (options.minutes or float("inf"))
     chosen = (plan for plan in map(choose, seeds) if options.topology in {None, plan.topology})
+    chosen = (plan for plan in chosen if options.kind in {None, *(step.kind for step in plan.steps)})
     plans = (plan if options.steps is None else plan.only(options.steps) for plan in chosen)
     return itertools.takewhile(lambda _: _clock() < deadline, plans)
 

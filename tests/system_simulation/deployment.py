@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dwd.model.units import GIB
+from dwd.storage.maintenance import healing
 from tests.system_simulation.machine.network import NETWORK
 from tests.system_simulation.machine.scheduler import SCHEDULER, Host
 from tests.system_simulation.mounts import Mount
@@ -28,6 +29,7 @@ def shorten_timers() -> None:
         module, _, constant = name.rpartition(".")
         assert hasattr(importlib.import_module(module), constant), name
         setattr(importlib.import_module(module), constant, seconds)
+    healing.Healer.__init__.__kwdefaults__["grace_s"] = healing.GRACE_S
 
 
 def start_region(
@@ -37,7 +39,7 @@ def start_region(
     draw = random.Random(region.name)
 
     def new_node() -> Node:
-        count = 6 if size == 1 and not region.is_witness else 2
+        count = 3 if region.is_witness else 6 if size == 1 else 2
         return region.new_node([draw.choice(disk_sizes) for _ in range(count)], sync_s)
 
     if size == 1:

@@ -1,7 +1,7 @@
 """The record of faults, which decides whether a failed call breaks a promise.
 
-A call may fail only if a fault concerns its own mount or is more than its deployment tolerates. Two faults at once count
-as too many.
+A call may fail only if a fault concerns its own mount or is more than its deployment tolerates. Two faults at once
+count as too many.
 """
 
 import math

@@ -10,6 +10,7 @@ import signal
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import product
+from pathlib import Path
 
 from dwd.model.units import GIB, KIB
 from dwd.storage.maintenance import healing
@@ -95,8 +96,13 @@ class Fault:
         node = self._draw.choice([node for region in self._deployment.data_regions for node in region.nodes])
         return node, self._claim(node.disks)
 
-    def _during(self, target: object, excuses: Callable[[Mount], bool] = lambda _: False):
-        return self._disturbances.during(f"step {self._step.number}, {self._step.kind}: {target}", excuses)
+    @contextmanager
+    def _during(self, target: object, excuses: Callable[[Mount], bool] = lambda _: False) -> Iterator[None]:
+        with self._disturbances.during(f"step {self._step.number}, {self._step.kind}: {target}", excuses):
+            self._workload.burst()
+            sleep(self._draw.uniform(0, self._draw.choice((0.01, 0.05, 0.3))))
+            yield
+            self._workload.burst()
 
     def _without(self, node: Node):
         """A cluster tolerates the loss of one node, except for that node's own mounts."""
@@ -304,24 +310,41 @@ class Fault:
             disk.replace()
             sleep(self._seconds)
             for brick in bricks:
+                self._workload.burst()
                 wait_until(
                     lambda brick=brick: node.dwd("brick replace", brick, path), f"brick {brick} is replaced", 300
                 )
 
     def damaged_shards(self) -> None:
-        """Corrupt or delete some shards of one disk, and scrub."""
+        """Corrupt or delete some shards of one disk, and scrub. A first repair may lack space, or lose its leader."""
         node, disk = self._disk()
-        shards = sorted(disk.path.glob("brick/shards/*/*"))
-        with self._during(disk.path):
+        region, shards = node.region, sorted(disk.path.glob("brick/shards/*/*"))
+        full = [disk for node in region.nodes for disk in node.disks] if self._draw.random() < 0.5 else []
+        with self._during(disk.path, lambda _: bool(full)):
             for shard in self._draw.sample(shards, min(len(shards), self._draw.choice((1, 5, 50)))):
                 HISTORY.note(f"damages {shard}", source="fault")
-                if self._draw.random() < 0.3:
-                    shard.unlink()
-                else:
-                    shard.write_bytes(
-                        bytes(255 - byte for byte in shard.read_bytes()[:4200]) + shard.read_bytes()[4200:]
-                    )
-            wait_until(lambda: node.region.dwd("scrub start", "--wait"), "a scrub has ended", 600)
+                self._damage(shard)
+            for other in full:
+                other.leave_free(0)
+            with suppress(CommandFailed):
+                region.dwd("scrub start")
+            for _ in range(self._draw.choice((0, 2, 4)) * (len(region.nodes) > 1)):
+                sleep(self._seconds / 4)
+                with suppress(CommandFailed):
+                    region.dwd("node transfer", self._draw.choice(region.nodes).name)
+            for other in full:
+                other.leave_free(None)
+            wait_until(lambda: region.dwd("scrub start", "--wait"), "a scrub has ended", 600)
+
+    def _damage(self, shard: Path) -> None:
+        if not shard.exists():
+            return
+        content = bytearray(shard.read_bytes())
+        if not content or self._draw.random() < 0.3:
+            shard.unlink()
+        else:
+            content[self._draw.choice((0, -1, len(content) // 2))] ^= 0xFF
+            shard.write_bytes(content)
 
     def lost_node(self) -> None:
         node = self._node(in_cluster=True)

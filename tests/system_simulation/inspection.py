@@ -42,7 +42,7 @@ def inside(daemon: Process, function: Callable[[Services], object | Awaitable[ob
         waiters.notify()
 
     daemon.at_exit.append(waiters.notify)
-    token.run_sync_soon(trio.lowlevel.spawn_system_task, run)
+    token.run_sync_soon(trio.lowlevel.spawn_system_task, run)  # noqa: TID251 - the daemon offers no nursery
     waiters.wait_until(lambda: results or not daemon.is_running)
     assert results, f"{daemon.name} has ended"
     return results[0].unwrap()

@@ -58,16 +58,16 @@ class Observation:
         possible = [version.data for version in versions]
         if data in possible:
             return ""
-        if data is not None and (self.is_changing or self.first + len(versions) > self.known):
-            if _is_mixture(data, [content for content in possible if content is not None]):
-                return ""
+        may_be_mixed = self.is_changing or self.first + len(versions) > self.known
+        if data is not None and may_be_mixed and _is_mixture(data, list(filter(None, possible))):
+            return ""
         return f"{self.file.path} is {describe(data)}, but should be {' or '.join(map(describe, possible))}"
 
 
 def _is_mixture(data: bytes, contents: list[bytes]) -> bool:
     """Return whether each block comes from one of the contents, or from a hole in a file that is being written."""
     blocks = ((start, data[start : start + _BLOCK_BYTES]) for start in range(0, len(data), _BLOCK_BYTES))
-    return len(data) <= max(map(len, contents), default=-1) and all(
+    return len(data) <= max(map(len, contents), default=0) and all(
         not any(block) or any(block == content[start : start + len(block)] for content in contents)
         for start, block in blocks
     )

@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from types import SimpleNamespace
+from typing import Self
 
 import trio
 
@@ -254,7 +255,7 @@ class File:
         self._call, self._node, self._handle, self._flags = call, node, handle, flags
         call.is_kept = True
 
-    def __enter__(self) -> "File":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -19,6 +19,7 @@ _PORT = 7420
 _RESTART_S = 2.0  # as a service manager waits
 _COMMAND_S_MAX = 1800.0
 _OUTPUT_CHARACTERS = 300
+_NOTE_S = 60.0
 
 
 class CommandFailed(Exception):
@@ -29,7 +30,7 @@ class CommandFailed(Exception):
 
 def wait_until(condition: Callable[[], object], what: str, seconds: float = 120.0, rule: str = "progress"):
     """Return the first true result of a condition. A failed command counts as false."""
-    began, problem = now(), ""
+    began, problem, noted = now(), "", None
     while True:
         try:
             if result := condition():
@@ -37,6 +38,9 @@ def wait_until(condition: Callable[[], object], what: str, seconds: float = 120.
         except CommandFailed as failure:
             problem = f": {failure}"
         HISTORY.require(now() < began + seconds, rule, f"after {seconds:.0f} s, it is not true that {what}{problem}")
+        if problem != noted and now() > began + _NOTE_S:
+            HISTORY.note(f"still waits until {what}{problem}")
+            noted = problem
         sleep(min(max(0.2, (now() - began) / 4), 20.0))
 
 

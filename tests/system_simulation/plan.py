@@ -21,15 +21,15 @@ _FAULTS = {
     "hung disk": (2, 2, 90),
     "failing disk": (2, 2, 60),
     "unplugged disk": (2, 2, 60),
-    "flapping disk": (2, 30, 200),
+    "flapping disk": (2, 20, 150),
     "full disks": (2, 5, 40),
     "full metadata disk": (1, 5, 40),
     "lost disk": (3, 1, 20),
-    "damaged shards": (3, 0, 0),
+    "damaged shards": (3, 2, 12),
     "lost node": (1, 1, 20),
     "clock jump": (2, 5, 60),
     "old copy": (2, 3, 30),
-    "long outage": (1, 100, 700),
+    "long outage": (1, 100, 300),
     "kill mount": (2, 0.1, 30),
     "pause mount": (2, 0.5, 40),
     "remount": (1, 0, 0),
@@ -55,6 +55,8 @@ _COMMANDS = {
     "pause region": 2,
     "promote": 3,
 }
+_ADDED_NODES_MAX = 2
+KINDS = (*_FAULTS, *_COMMANDS)
 _OF_CLUSTERS = {"isolate", "one-way partition", "partition", "lost node", "transfer", "add node"}
 _OF_GROUPS = {"pause group", "kill group", "split", "move"}
 _OF_REGIONS = {"isolate region", "kill region", "pause region", "promote"}
@@ -109,11 +111,15 @@ class Plan:
 
 def choose(seed: int) -> Plan:
     draw = random.Random(f"plan {seed}")
-    topology = draw.choices(TOPOLOGIES, (2, 5, 2, 4))[0]
-    sizes = {"single": (1,), "three": (3,), "five": (5,)}.get(topology) or (*draw.choice(((1, 1), (3, 1), (3, 3))), 1)
+    topology = draw.choices(TOPOLOGIES, (3, 6, 1, 4))[0]
+    sizes = {"single": (1,), "three": (3,), "five": (5,)}.get(topology) or (
+        *draw.choices(((1, 1), (3, 1), (3, 3)), (4, 3, 1))[0],
+        1,
+    )
     has_groups = topology != "regions" and draw.random() < 0.4
     is_serial = draw.random() < 0.5
-    seconds = draw.choice((40, 60, 90))
+    has_short_timers = draw.random() < 0.95
+    seconds = draw.choice((15, 30, 45))
     modes = ("4+2", "4+2", "Replica3") if sizes[0] == 1 else ("4+2", "4+2", "2+1", "Replica2", "Replica3")
     return Plan(
         seed=seed,
@@ -126,7 +132,7 @@ def choose(seed: int) -> Plan:
         has_groups=has_groups,
         has_trash=topology != "regions" and draw.random() < 0.2,
         allows_degraded_writes=draw.random() < 0.5,
-        has_short_timers=draw.random() < 0.9,
+        has_short_timers=has_short_timers,
         snapshot_entries=draw.choice((100, 1000, 100_000)),
         mounts=tuple(_mount_options(draw) for _ in range(draw.choice((1, 2, 2, 3, 4)) + (topology == "regions"))),
         operations_per_s=draw.choice((1.0, 2.0, 2.0, 4.0)),
@@ -137,7 +143,9 @@ def choose(seed: int) -> Plan:
         buffer_bytes=draw.choice((MIB // 16, MIB, 4 * MIB)),
         is_serial=is_serial,
         seconds=seconds,
-        steps=_steps(draw, sizes, seconds, has_groups=has_groups, is_serial=is_serial),
+        steps=_steps(
+            draw, sizes, seconds, has_groups=has_groups, is_serial=is_serial, has_short_timers=has_short_timers
+        ),
     )
 
 
@@ -147,21 +155,33 @@ def _mount_options(draw: random.Random) -> tuple[str, ...]:
 
 
 def _steps(
-    draw: random.Random, sizes: tuple[int, ...], seconds: float, *, has_groups: bool, is_serial: bool
+    draw: random.Random,
+    sizes: tuple[int, ...],
+    seconds: float,
+    *,
+    has_groups: bool,
+    is_serial: bool,
+    has_short_timers: bool,
 ) -> tuple[Step, ...]:
     """Each seed uses only some kinds, because a fault that needs repeating is rare among many others."""
     excluded = (set() if max(sizes) > 1 else _OF_CLUSTERS) | (set() if has_groups else _OF_GROUPS)
     excluded |= set() if len(sizes) > 1 else _OF_REGIONS
     schedule = []
     for weights, count in (
-        ({kind: weight for kind, (weight, *_) in _FAULTS.items()}, draw.randint(2, 4 if is_serial else 8)),
+        (
+            {kind: weight for kind, (weight, *_) in _FAULTS.items()},
+            draw.randint(1, 3) if is_serial else draw.randint(2, 8),
+        ),
         (_COMMANDS, draw.randint(0, 6)),
     ):
         kinds = [kind for kind in weights if kind not in excluded]
         chosen = draw.choices(kinds, [weights[kind] for kind in kinds], k=draw.randint(2, 6))
         for kind in draw.choices(chosen, k=count):
+            if kind == "add node" and [other for _, other, _ in schedule].count(kind) >= _ADDED_NODES_MAX:
+                continue
             _, shortest, longest = _FAULTS.get(kind, (0, 0, 0))
             duration = draw.uniform(shortest, longest if draw.random() < 0.6 else min(longest, shortest + 5))
+            duration *= 1 if has_short_timers or kind != "long outage" else 4  # longer than a brick's grace period
             schedule.append((draw.uniform(2, seconds), kind, duration))
     return tuple(
         Step(number, kind, at, duration, draw.getrandbits(32))

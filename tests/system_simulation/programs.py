@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from tests.system_simulation.deployment import DIRECTORIES, Deployment
 from tests.system_simulation.disturbances import Disturbances
 from tests.system_simulation.history import HISTORY
-from tests.system_simulation.machine.scheduler import Process, now, sleep
+from tests.system_simulation.machine.scheduler import Process, Waiters, now, sleep
 from tests.system_simulation.model import FileModel, Observation, describe, new_content, overwritten
 from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import Region
@@ -44,6 +44,8 @@ class Workload:
         self.is_stopping = False
         self.slowdown = 1.0
         self.pause_s = 6 * len(deployment.plan.mounts) / deployment.plan.operations_per_s
+        self.hurry = Waiters()
+        self._programs: list[Program] = []
         self._processes: list[Process] = []
 
     def start(self) -> None:
@@ -54,11 +56,18 @@ class Workload:
         for mount in self.deployment.mounts:
             kinds = (Writer, Reader, Appender, *[Locker] * (mount.region is self.deployment.regions[0]))
             for kind in kinds:
-                program = kind(self, mount)
+                self._programs.append(program := kind(self, mount))
                 self._processes.append(Process(mount.host, program.name, program.run))
+
+    def burst(self) -> None:
+        """Have the programs act now, so that a fault or a recovery meets operations in progress."""
+        for program in self._programs:
+            program.hurry()
+        self.hurry.notify()
 
     def stop(self, seconds: float) -> None:
         self.is_stopping, deadline = True, now() + seconds
+        self.hurry.notify()
         for process in self._processes:
             has_ended = process.wait(max(0.0, deadline - now())) is not None
             HISTORY.require(
@@ -94,13 +103,20 @@ class Program:
         self.name = f"{type(self).__name__.lower()}{mount.name.removeprefix('mount')}"
         self._workload, self._mount = workload, mount
         self._draw = random.Random(f"{self.name} {workload.deployment.plan.seed}")
+        self._hurried = 0  # operations that follow without a pause
         self._has_regions = len(workload.deployment.regions) > 1
 
     def run(self) -> None:
         while not self._workload.is_stopping:
             self.step()
             pause_s = self._draw.expovariate(1 / self._workload.pause_s) * self._workload.slowdown / self.weight
-            sleep(min(pause_s, 60.0) if self._draw.random() < 0.7 else 0.0)
+            if self._hurried:
+                self._hurried -= 1
+            elif self._draw.random() < 0.7:
+                self._workload.hurry.wait_until(lambda: self._hurried or self._workload.is_stopping, pause_s)
+
+    def hurry(self) -> None:
+        self._hurried = self._draw.choice((0, 1, 2)) * round(self.weight)
 
     def step(self) -> None:
         raise NotImplementedError
@@ -173,12 +189,12 @@ class Writer(Program):
 
     def _overwrite(self, file: FileModel) -> None:
         offset, data, result = overwritten(file.data, self._draw)
-        with self._attempt(f"write {describe(data)} to {file.path} at {offset}"):
-            with self._mount.open(file.path, os.O_WRONLY) as opened:
-                file.begin(result)
-                opened.write(data, offset)
-                opened.fsync()
-                file.settle()
+        text = f"write {describe(data)} to {file.path} at {offset}"
+        with self._attempt(text), self._mount.open(file.path, os.O_WRONLY) as opened:
+            file.begin(result)
+            opened.write(data, offset)
+            opened.fsync()
+            file.settle()
 
     def _truncate(self, file: FileModel) -> None:
         size = len(file.data) // 8192 * 4096
@@ -255,11 +271,13 @@ class Appender(Program):
         records = self._workload.records
         record = f"{self.name} {len(records)}".encode().ljust(_RECORD_BYTES - 1) + b"\n"
         records[record] = False
-        with self._attempt(f"append {record.decode().strip()}"):
-            with self._mount.open(LOG, os.O_WRONLY | os.O_APPEND) as log:
-                log.write(record)
-                log.fsync()
-                records[record] = True
+        with (
+            self._attempt(f"append {record.decode().strip()}"),
+            self._mount.open(LOG, os.O_WRONLY | os.O_APPEND) as log,
+        ):
+            log.write(record)
+            log.fsync()
+            records[record] = True
 
 
 def check_log(workload: Workload, data: bytes) -> None:

@@ -4,7 +4,39 @@ import sys
 from importlib.machinery import PathFinder, SourceFileLoader
 
 # Each is named after the commit of the fix, and has the module, today's text, and the text that brings the bug back.
-REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {}
+REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {
+    "5856b1d9": (  # a relayed mount stays with a replica that hangs
+        ("dwd.partitions.groups", "await self._until_replaceable(group, node)", "await trio.sleep_forever()"),
+    ),
+    "061c1759": (  # a region stays with a silent node of another region
+        ("dwd.geo.io.region_links", 'nursery.start_soon(run_loop, "region-probe", self._leave_silent_node)', "pass"),
+    ),
+    "ef501d93": (  # the inventory of a brick ends at the first segment that is being written, and is not repeated
+        (
+            "dwd.storage.maintenance.healing",
+            "ShardInventory(self._metadata.state.segments_end())",
+            "ShardInventory(min((*self._segments.in_flight, self._metadata.state.segments_end())))",
+        ),
+        ("dwd.daemon.wiring.replicas", "healer.relist()", "pass"),
+    ),
+    "f3990373": (  # repairs that were deferred in an earlier term are never retried
+        ("dwd.storage.maintenance.read_repair", "await self._report_again(0, list(self._deferred))", "pass"),
+    ),
+    "f9ceb298": (  # a brick's grace period restarts when the cause of its outage changes
+        ("dwd.storage.bricks.bricks", "entry.state.since if stays_offline else trio.current_time()", "trio.current_time()"),
+    ),
+    "4b800683": (  # fsync does not wait for a change that other regions have not confirmed
+        ("dwd.storage.files.api", "await self._quorum.confirm(number)", "await trio.lowlevel.checkpoint()"),
+    ),
+    "7a7b5637": (  # a forwarded change runs again after its mount reconnects
+        ("dwd.geo.replication.remote_sessions", "import find_resumable, find_session", "import find_session"),
+        ("dwd.geo.replication.remote_sessions", "find_resumable(state, session)", "find_session(state, session)"),
+        ("dwd.geo.replication.resent_changes", "return request < self._first_new.get(session, 0)", "return False"),
+    ),
+    "144ac872": (  # a learner that lacks the log becomes a voter
+        ("dwd.cluster.membership_plan", "_is_ready(id_, view) and view.has_caught_up(id_)", "_is_ready(id_, view)"),
+    ),
+}
 
 
 def revert(name: str) -> None:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 # The real functions, which installation replaces
 _fork, _exit, _kill, _set_handler, _clock = os.fork, os._exit, os.kill, signal.signal, time.monotonic
 
-_REAL_S_MAX = 100  # then the run counts as stuck in a loop
+_REAL_S_MAX = 900  # then the run counts as stuck in a loop
 
 Script = Callable[[], None]
 

@@ -99,6 +99,7 @@ class Simulation:
         deployment = self._deployment
         self._wait_until_protected()
         checks.check_shards(deployment)
+        HISTORY.note("protection has returned")
         for mount in deployment.mounts:
             mount.unmount()
         for mount in deployment.mounts:
@@ -109,7 +110,9 @@ class Simulation:
         for region in deployment.data_regions:
             checks.check_contents(self._workload, next(mount for mount in deployment.mounts if mount.region is region))
             checks.check_fsck(region)
+        HISTORY.note("the contents are right")
         checks.check_space_returns(deployment)
+        HISTORY.note("space has returned")
 
 
 def simulate(plan: Plan) -> None:

@@ -68,8 +68,8 @@ def test_data_waits_out_a_partition_unless_the_connection_has_a_timeout():
         sleep(60)
     assert server.recv(10) == b"late"
     tune(server)
+    began = now()
     with blocked([(first.host, second.host)]), pytest.raises(TimeoutError):
-        began = now()
         server.recv(1)
     assert GONE_S <= now() - began < GONE_S + 1
 

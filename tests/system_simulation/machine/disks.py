@@ -171,7 +171,7 @@ def _tracking(connect: Callable[..., sqlite3.Connection]) -> Callable[..., sqlit
 def _is_open(connection: sqlite3.Connection) -> bool:
     try:
         return connection.total_changes >= 0
-    except Exception:  # each driver has its own ProgrammingError
+    except Exception:  # noqa: BLE001 - each driver has its own ProgrammingError
         return False
 
 

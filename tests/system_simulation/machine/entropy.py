@@ -20,7 +20,7 @@ def install() -> None:
 
 
 def fix_hashes(packages: tuple[str, ...]) -> None:
-    """Give one hash to all objects that these packages compare by identity, so no address decides the order of a set."""
+    """Give one hash to all objects that these packages compare by identity, so that no address orders a set."""
     classes, seen = [object], set()
     while classes:
         for found in type.__subclasses__(classes.pop()):

@@ -44,7 +44,8 @@ class Session:
 
     async def serve(self, _engine: object, _client: object, hard: object, orders: object) -> bool:
         self._token = trio.lowlevel.current_trio_token()
-        async with trio.open_nursery() as self._nursery:
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
             self._operations.init()
             SESSIONS[self._process] = self
             MOUNTED.notify()

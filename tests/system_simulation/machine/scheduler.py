@@ -136,7 +136,7 @@ class Thread:
             self._function()
         except SystemExit as request:
             self.process.exit(request.code or 0)
-        except BaseException:
+        except BaseException:  # noqa: BLE001 - the run fails with it
             self.process.crash = traceback.format_exc()
             self.process.exit(70)
         del self.process.threads[self]
@@ -214,7 +214,7 @@ class Scheduler:
         heapq.heappush(self._queue, (self.now + delay_s, self._number, action))
 
     def run(self, process: Process) -> None:
-        """Run events until a process has ended. Garbage is collected at fixed points, because finalizers have effects."""
+        """Run until a process has ended. Finalizers have effects, so garbage is collected at fixed points."""
         queue, streams = self._queue, (sys.stdout, sys.stderr)
         gc.disable()
         while process.status is None:

@@ -8,6 +8,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Self
 
 from tests.system_simulation.machine.network import NETWORK, Endpoint, attach
 from tests.system_simulation.machine.scheduler import SCHEDULER, Process, current_process
@@ -51,7 +52,7 @@ class Socket:
     def __del__(self) -> None:
         close_descriptor(self._descriptor)
 
-    def __enter__(self) -> "Socket":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
