@@ -11,7 +11,7 @@ unreadable segment blocks nothing and is retried at long intervals.
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from types import MappingProxyType
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import attrs
 import trio
@@ -57,6 +57,14 @@ _LATE_S: Final = 0.1  # time allowed for the remaining work once late; in effect
 _EXAMPLES: Final = 10  # unreadable segments listed in the status
 
 
+class _Failures(NamedTuple):
+    """What has kept writes from storing all their shards."""
+
+    shards: int  # that this node could not write
+    weak_segments: int  # of any node
+    full_bricks: frozenset[BrickId]
+
+
 class Healer:
     """Two tasks: immediate repair of reported damage, and healing rounds over all segments."""
 
@@ -89,7 +97,7 @@ class Healer:
         self._scan_progress = 0  # segments examined by the running scan
         self._scan_due_at: float | None = None  # when the counts were first found to be out of date
         self._woken = False
-        self._waits_after: tuple[int, int] | None = None  # while waiting for work: the last round's `_failures()`
+        self._waits_after: _Failures | None = None  # while waiting for work: the last round's `_failures()`
         self._idle = trio.CancelScope()  # of the wait between rounds
         self._must_relist = False
         self._bricks_changed: trio.Event | None = None  # set once the bricks have changed since the last round
@@ -115,16 +123,23 @@ class Healer:
                 self._waits_after = None
         await trio.sleep(_SETTLE_S)
 
-    def _failures(self) -> tuple[int, int]:
-        """Return counters that change when a write was stored with missing shards, here or on any node."""
-        return self._segments.counters.shards_failed, self._metadata.state.weak_segments
+    def _failures(self) -> _Failures:
+        counters, state = self._segments.counters, self._metadata.state
+        return _Failures(counters.shards_failed, state.weak_segments, frozenset(self._bricks.full()))
 
-    def _needs_round(self, before: tuple[int, int]) -> bool:
-        """Return whether a new round is useful. With too few bricks, every write is weak and cannot be healed."""
-        local, cluster_wide = self._failures()
-        return self._woken or local != before[0] or (cluster_wide != before[1] and not self._tally.too_few_bricks)
+    def _needs_round(self, before: _Failures) -> bool:
+        """Return whether a new round is useful.
 
-    async def _wait_for_work(self, changed: trio.Event, failures: tuple[int, int]) -> None:
+        With too few bricks, every write is weak, and none can be healed until a full brick has space again.
+        """
+        now = self._failures()
+        if self._woken or now.shards != before.shards:
+            return True
+        if self._tally.too_few_bricks:
+            return not before.full_bricks <= now.full_bricks
+        return now.weak_segments != before.weak_segments
+
+    async def _wait_for_work(self, changed: trio.Event, failures: _Failures) -> None:
         """Wait until bricks change, a write loses shards, a grace period ends or the interval elapses."""
         seconds = _RETRY_S if self._tally.is_unfinished else _PERIOD_S
         end = trio.current_time() + min(seconds, max(0.0, self._diagnoser.next_grace_s()))
