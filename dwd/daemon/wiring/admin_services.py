@@ -247,7 +247,8 @@ def _facts(resources: NodeResources, log_space: LogSpace) -> NodeFacts:
         mirrors=resources.opened.mirrors.count,
         metadata_symptoms=lambda: (
             *log_space.symptoms(),
-            *lost_mirror_symptoms(resources.opened.mirrors.problems),
+            # A cluster does not replace the mirrors that its first node had, because the other nodes are the copies.
+            *lost_mirror_symptoms(resources.opened.mirrors.problems if resources.consensus.alone else ()),
             *resources.peering.symptoms(),
         ),
         level=resources.options.policy.level,

@@ -1,0 +1,37 @@
+"""Faults of disks that seeds have found."""
+
+from dwd.model.units import MIB
+from tests.system_simulation.deployment import start_region
+from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.mounts import Mount
+from tests.system_simulation.nodes import Region, wait_until
+from tests.system_simulation.scripted import simulated
+
+
+def _codes(node):
+    return {found["code"] for found in node.dwd("health")["codes"]}
+
+
+@simulated
+def test_protection_returns_soon_after_a_full_disk_has_space_again():
+    region = start_region(Region("east"), 1)
+    node, disk = region.nodes[0], region.nodes[0].disks[-1]
+    mount = Mount("mount", region, node).mount()
+    disk.leave_free(0)
+    for name in ("/first", "/second"):
+        mount.write_file(name, b"x" * MIB)
+    sleep(60)
+    assert "DWFS_AT_FALLBACK" in _codes(node)
+    disk.leave_free(None)
+    wait_until(lambda: not _codes(node), "the volume is healthy", 60)
+
+
+@simulated
+def test_a_cluster_does_not_report_a_lost_mirror_that_it_will_never_replace():
+    node = start_region(Region("east"), 3).nodes[0]
+    disk = next(disk for disk in node.disks if (disk.path / "brick/metadata/wal").exists())
+    disk.unplug()
+    wait_until(lambda: "DWFS_BRICK_MISSING" in _codes(node), "the brick is missed")
+    sleep(5)
+    disk.plug_in()
+    wait_until(lambda: not _codes(node), "the volume is healthy", 30)
