@@ -1,17 +1,15 @@
 """Fixtures shared by the unit tests."""
 
 import subprocess
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import trio
 from trio.testing import MockClock
 
 from dwd.codec.superblock import Superblock
 from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
 from tests.harness.virtual_time import make_virtual_clock
-from tests.unit.fixtures.ensemble import Ensemble
 from tests.unit.statemachine.volume import Volume
 from tests.unit.storage.bricks.io.brick import BRICK, VOLUME
 
@@ -30,15 +28,6 @@ def _close_bricks(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     yield
     for brick in opened:
         brick.close()
-
-
-@pytest.fixture
-async def ensemble(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[Ensemble]:
-    """An ensemble with no nodes yet."""
-    made = Ensemble(tmp_path, nursery)
-    yield made
-    for machine in made.machines.values():
-        machine.scope.cancel()
 
 
 @pytest.fixture

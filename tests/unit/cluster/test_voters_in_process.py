@@ -1,45 +1,35 @@
-"""The membership service on six real replicas in one process."""
-
-from typing import cast
+"""The membership service in a simulated cluster of six daemons."""
 
 import pytest
 
-from dwd.cluster.membership import Membership
-from dwd.cluster.ports import RaftGroup
+from dwd.cluster.membership import with_admin_state
 from dwd.model.cluster import NodeAdminState
-from dwd.model.ids import NodeId
-from dwd.raft.configuration import Configuration
-from dwd.storage.metadata.metadata import Metadata
-from tests.unit.fixtures.cluster_group import FakeGroup, node
-from tests.unit.fixtures.ensemble import Ensemble
-from tests.unit.fixtures.fakes import DirectMetadata
-from tests.unit.statemachine.volume import Volume
+from dwd.raft.configuration import ChangeKind, MemberChange
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import Cluster, until
 
 
-async def _noop() -> None:
-    """Do nothing: no mount caches here."""
-
-
-@pytest.mark.slow
-async def test_six_voters_shrink_and_a_drained_one_is_replaced(ensemble: Ensemble) -> None:
+@pytest.mark.long
+@simulated
+def test_six_voters_shrink_and_a_drained_one_is_replaced():
     """The learner keeps applying the log in both roles."""
-    await ensemble.make(6)
-    volume, leader = Volume(), ensemble.machines[1].running
-    for number in range(1, 7):
-        volume.do(node(number))
-    metadata = cast("Metadata", DirectMetadata(volume))
-    service = Membership(cast("RaftGroup", leader), FakeGroup(Configuration()), metadata, _noop, placement=lambda: None)
+    cluster = Cluster(6)
+    first = cluster.leader()
+    leader = first.consensus
 
-    async def settles_with(learner: int) -> None:
-        await ensemble.write(10)
-        await ensemble.equal()
-        while await service.step():
-            await ensemble.until(lambda: leader.members_settled)
-        assert (len(leader.members.voters), leader.members.learners) == (5, (learner,))
+    def settles_with(learner):
+        until(
+            lambda: leader.members_settled and (len(leader.members.voters), leader.members.learners) == (5, (learner,))
+        )
+        cluster.write(10)
+        cluster.converge()
 
-    await settles_with(6)
-    volume.do(node(2, NodeAdminState.DRAINING))
-    await settles_with(2)
-    await ensemble.write(10)
-    await ensemble.equal()
-    assert await service.transfer_to(NodeId(6))
+    (learner,) = leader.members.learners
+    first.call(leader.change, [MemberChange(ChangeKind.VOTER, learner)])
+    assert len(leader.members.voters) == 6
+    settles_with(6)
+    second = next(record for record in first.state.nodes() if record.id == 2)
+    first.submit(with_admin_state(second, NodeAdminState.DRAINING))
+    settles_with(2)
+    first.call(leader.transfer, 6)
+    assert cluster.leader(but=first) is cluster.nodes[5]

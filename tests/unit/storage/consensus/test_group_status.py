@@ -1,25 +1,22 @@
 """A slow commit is attributed to the node that it waited for."""
 
-import pytest
-
 from dwd.system.runtime.delays import DELAY_S_MIN, Delays
-from tests.unit.fixtures.ensemble import Ensemble
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import Cluster, override
 
 
-async def test_a_delay_is_attributed_to_the_awaited_node(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+@simulated
+def test_a_delay_is_attributed_to_the_awaited_node():
     """A leader waits for the follower that replied last, a follower for the leader, and a single node for none."""
-    delays = Delays()
-    monkeypatch.setattr("dwd.storage.consensus.group_status.DELAYS", delays)
-    await ensemble.make(1)
-    ensemble.machines[1].running.status.waited(1.0)
+    override("dwd.storage.consensus.group_status.DELAYS", delays := Delays())
+    cluster = Cluster(1)
+    cluster.leader().call(cluster.leader().consensus.waited, 1.0)
     assert delays.since(0) == ()
-
-    await ensemble.start(2)
-    await ensemble.add(2)
-    await ensemble.write(10)
-    for machine in ensemble.machines.values():
-        machine.running.status.waited(DELAY_S_MIN / 2)
-        machine.running.status.waited(1.0)
-        machine.running.status.waited(2.0, still=True)
-    recorded = {(delay.subject, delay.seconds) for delay in delays.since(0) if delay.seconds in {1.0, 2.0}}
-    assert recorded == {("1", 1.0), ("2", 1.0), ("1", 2.0), ("2", 2.0)}
+    cluster.grow(1)
+    cluster.write(10)
+    for node, awaited in zip(cluster.nodes, "21", strict=True):
+        override("dwd.storage.consensus.group_status.DELAYS", delays := Delays())
+        node.call(node.consensus.waited, DELAY_S_MIN / 2)
+        node.call(node.consensus.waited, 1.0)
+        node.call(lambda node=node: node.consensus.waited(2.0, still=True))
+        assert {(delay.subject, delay.seconds) for delay in delays.since(0)} == {(awaited, 1.0), (awaited, 2.0)}

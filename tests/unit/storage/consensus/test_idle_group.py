@@ -1,32 +1,28 @@
 """An idle group sleeps through ticks at which nothing is due."""
 
-from collections.abc import Callable
-
-import pytest
-import trio
-
 from dwd.raft.elections import ELECTION_TICKS
 from dwd.raft.node import RaftNode
-from tests.unit.fixtures.ensemble import Ensemble
+from tests.system_simulation.faults import blocked
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import Cluster, until
 
 
-async def test_ticks_are_batched_only_while_nothing_is_due(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+@simulated
+def test_ticks_are_batched_only_while_nothing_is_due():
     """An idle follower wakes once for several ticks; one with waiting reads checks at each tick for a retry."""
-    tick_times: list[int] = []  # the timestamp of each tick of node 3
+    cluster, tick_times = Cluster(3), []
+    third, reads = cluster.nodes[2], cluster.nodes[2].consensus.reads
 
-    def tick(node: RaftNode, now_ns: int = 0, original: Callable[[RaftNode, int], None] = RaftNode.tick) -> None:
+    def tick(node, now_ns=0, original=RaftNode.tick):
         if node.id == 3:
             tick_times.append(now_ns)
         original(node, now_ns)
 
-    monkeypatch.setattr(RaftNode, "tick", tick)
-    await ensemble.make(3)
-    await ensemble.until(lambda: len(tick_times) - len(set(tick_times)) > 10)
-    ensemble.cut.update({(3, 1), (3, 2)})  # its requests are lost
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(ensemble.machines[3].running.reads.barrier)
-        await ensemble.until(lambda: ensemble.machines[3].running.reads.are_waiting)
+    RaftNode.tick = tick
+    until(lambda: len(tick_times) - len(set(tick_times)) > 10)
+    with blocked((third.host, node.host) for node in cluster.nodes):  # its requests are lost
+        third.spawn(lambda: reads.barrier(lease=False))
+        until(lambda: reads.are_waiting)
         tick_times.clear()
-        await ensemble.until(lambda: len(tick_times) > ELECTION_TICKS)
+        until(lambda: len(tick_times) > ELECTION_TICKS)
         assert len(tick_times) == len(set(tick_times))
-        ensemble.cut.clear()

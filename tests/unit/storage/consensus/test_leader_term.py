@@ -1,22 +1,22 @@
 """What a leader's task may do after its term has ended, on real brick directories."""
 
 import errno
-from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 import pytest
 import trio
 
-from dwd.model.errors import DwError, NamespaceRefusal
-from dwd.model.ids import BrickId, Epoch, NodeId, RequestNumber, SessionId, ShardIndex, Term
+from dwd.model.errors import NamespaceRefusal
+from dwd.model.ids import BrickId, ShardIndex, Term
 from dwd.model.segment import Segment
 from dwd.statemachine.schema.commands import Command, MigrateShards, OpenEpoch
-from dwd.statemachine.schema.outcomes import Outcome, Refused
+from dwd.statemachine.schema.outcomes import Refused
 from dwd.storage.consensus.leader_term import LeaderTerm, deciding_term, still_holds, under
-from dwd.storage.metadata.routing import Router, SessionOperation
 from dwd.storage.segments.rebuild_batch import Rebuild
-from tests.unit.fixtures.ensemble import Ensemble
+from tests.system_simulation.faults import isolated
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import Cluster, until
 from tests.unit.fixtures.storage_node import StorageNode
 
 SHARD: Final = ShardIndex(0)
@@ -84,85 +84,59 @@ async def test_an_existing_shard_is_not_replaced_after_the_term_ends(tmp_path: P
     assert storage.changes() == before
 
 
-async def test_leader_tasks_are_bound_to_the_term_that_started_them(tmp_path: Path, nursery: trio.Nursery) -> None:
-    """Their child tasks inherit it. It ends with the term, even if the same node is elected again."""
-    ensemble = Ensemble(tmp_path, nursery)
-    await ensemble.make(2)
-    first, second = (ensemble.machines[number].running for number in (1, 2))
-    started_terms: list[Term] = []
-    ended: list[bool] = []
+@simulated
+def test_leader_tasks_follow_a_leadership_transfer_and_are_bound_to_the_term_that_started_them():
+    """Their child tasks inherit the term. A task ends with it, even if the same node is elected again."""
+    cluster, started, ended = Cluster(2), [], []
+    first, second = cluster.nodes
 
-    async def record_term() -> None:
+    async def record_term():
         assert still_holds()
-        started_terms.append(deciding_term())
+        started.append((cluster.current, deciding_term()))
         try:
             await trio.sleep_forever()
         finally:
-            ended.append(still_holds())
+            ended.append((cluster.current, still_holds()))
 
-    async def work() -> None:
+    async def work():
         async with trio.open_nursery() as inner:
             inner.start_soon(record_term)
 
-    nursery.start_soon(first.status.while_leading, work)
-    await ensemble.until(lambda: started_terms)
-    assert started_terms == [first.term]
-    assert deciding_term() == 0
-    first.transfer(NodeId(2))
-    await ensemble.until(lambda: second.leads)
-    second.transfer(NodeId(1))
-    await ensemble.until(lambda: len(started_terms) == 2)
-    assert ended == [False]
-    assert started_terms[1] == first.term > started_terms[0]
-    ensemble.stop()
+    for node in cluster.nodes:
+        node.spawn(node.consensus.status.while_leading, work)
+    term = first.consensus.term
+    until(lambda: started == [(first, term)])
+    assert first.call(deciding_term) == 0
+    first.call(first.consensus.transfer, 2)
+    until(lambda: len(started) == 2)
+    second.call(second.consensus.transfer, 1)
+    until(lambda: len(started) == 3)
+    assert started == [(first, term), (second, term + 1), (first, term + 2)]
+    assert ended == [(first, False), (second, False)]
 
 
-class NoForwarding:
-    """A transport that must not be used."""
-
-    def forward(
-        self, leader: NodeId, submitted: Sequence[SessionOperation], done: Callable[[DwError | None], None]
-    ) -> None:
-        """Fail the test."""
-        raise AssertionError((leader, submitted, done))
-
-
-async def test_a_deposed_leaders_late_decision_is_never_applied(tmp_path: Path, nursery: trio.Nursery) -> None:
+@simulated
+def test_a_deposed_leaders_late_decision_is_never_applied():
     """One was only in its own log, and another is submitted when it leads again. Both get ESTALE."""
-    ensemble = Ensemble(tmp_path, nursery)
-    await ensemble.make(3)
-    old = ensemble.leader()
-    assert old is not None
-    term = old.term
-    router = Router(
-        old, NoForwarding(), lambda request: old.propose([Command(2, a.operation) for a in request]), lambda *_: None
-    )
-    outcomes: list[Outcome] = []
+    cluster, outcomes = Cluster(3), []
+    old, epoch = cluster.leader(), cluster.write(1)
+    term, metadata = LeaderTerm(old.consensus.term, lambda: True), old.services.mount_services.metadata
 
-    def submit(number: int) -> None:
-        request = SessionOperation(OpenEpoch(), SessionId(b"d" * 16), RequestNumber(number), RequestNumber(0), term)
-        router.submit(request, outcomes.append)
-        router.pump()
+    def decide():
+        with under(term):
+            metadata.submit(OpenEpoch(), outcomes.append)
+        metadata.pump()
 
-    nursery.start_soon(router.run)
-    ensemble.isolate(old.node_id)
-    submit(1)
-    await ensemble.until(lambda: (leader := ensemble.leader()) is not None and leader.node_id != old.node_id)
-    submit(2)
-    await ensemble.write(1)
-    assert not outcomes
-    ensemble.cut.clear()
-    new = ensemble.leader()
-    assert new is not None
-    await ensemble.until(lambda: old.applied >= new.applied)
-    new.transfer(old.node_id)
-    await ensemble.until(lambda: old.leads)
-    await ensemble.until(lambda: len(outcomes) == 2)
-    assert outcomes == [Refused(errno.ESTALE)] * 2
-    submit(3)
-    await ensemble.until(lambda: len(outcomes) == 3)
-    await ensemble.equal()
-    state = ensemble.machines[old.node_id].state
-    assert state is not None
-    assert state.volume.epoch == Epoch(1)
-    ensemble.stop()
+    with isolated([old.host]):
+        old.call(decide)
+        new = cluster.leader(but=old)
+        old.call(decide)
+        cluster.write(1)
+        assert not outcomes
+    cluster.converge()
+    new.call(new.consensus.transfer, 1)
+    until(lambda: old.consensus.leads and len(outcomes) == 2)
+    old.call(decide)
+    until(lambda: len(outcomes) == 3)
+    cluster.converge()
+    assert (outcomes, old.state.volume.epoch) == ([Refused(errno.ESTALE)] * 3, epoch + 1)

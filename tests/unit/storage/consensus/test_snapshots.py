@@ -3,15 +3,14 @@
 import shutil
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import patch
 
 import pytest
 import trio
 
-from dwd.model.errors import CorruptWal, StoreFailed
+from dwd.model.cluster import FIRST_NODE
 from dwd.model.ids import LogIndex, NodeId, Term
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.model.units import KIB
@@ -19,9 +18,15 @@ from dwd.ports import ReplicaCalls, SnapshotDraft, SnapshotRepository
 from dwd.raft.configuration import Configuration
 from dwd.raft.record import continues_from
 from dwd.raft.types import InstallSnapshot, Manifest
+from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.metastore.snapshot_files import SnapshotFiles
+from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import records_after
-from tests.unit.fixtures.ensemble import FIRST, VOLUME, Ensemble, Machine
+from tests.harness.sizes import sampled
+from tests.system_simulation.faults import isolated
+from tests.system_simulation.machine.scheduler import current_process
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import Cluster, override, until
 from tests.unit.storage.metastore.snapshot_source import corrupt_file, corrupt_row
 
 
@@ -78,15 +83,12 @@ class SingleChunkSource:
         return b"" if offset else b"content"
 
 
-async def test_the_snapshot_repository_is_used_by_one_thread_at_a_time(tmp_path: Path, nursery: trio.Nursery) -> None:
+async def test_the_snapshot_repository_is_used_by_one_thread_at_a_time(consensus: Consensus) -> None:
     """Otherwise a snapshot being committed could be deleted as a crash leftover while the log depends on it."""
-    ensemble = Ensemble(tmp_path, nursery)
-    await ensemble.make(1)
-    machine = ensemble.machines[1]
-    snapshots, applied = machine.running.snapshots, machine.running.applied
+    snapshots, applied = consensus.snapshots, consensus.applied
     snapshots._calls = cast("ReplicaCalls", SingleChunkSource())
-    manifest = Manifest(LogIndex(applied + 1), Term(1), Configuration((FIRST,)), b"theirs")
-    message = InstallSnapshot(NodeId(2), FIRST, Term(1), manifest)
+    manifest = Manifest(LogIndex(applied + 1), Term(1), Configuration((FIRST_NODE,)), b"theirs")
+    message = InstallSnapshot(NodeId(2), FIRST_NODE, Term(1), manifest)
     for delay_s in (0.0, 0.002, 0.004):
         watched = WatchedRepository(applied)
         repository = cast("SnapshotRepository", watched)
@@ -96,111 +98,97 @@ async def test_the_snapshot_repository_is_used_by_one_thread_at_a_time(tmp_path:
             tasks.start_soon(snapshots._take_snapshot, repository)
         assert not watched.shared
         assert {"draft", "received", "receive", "complete"} <= set(watched.called)
-    machine.scope.cancel()
 
 
-async def _write_until_taken(ensemble: Ensemble, machine: Machine) -> LogIndex:
-    """Write one command per record until a snapshot is taken, and return the snapshot's index."""
-    before = machine.running.snapshots.newest
-    while machine.running.snapshots.newest == before:
-        await ensemble.write(1)
-        await ensemble.until(lambda: (leader := ensemble.leader()) and leader.lag(machine.id) == 0)
-    return machine.running.snapshots.newest
-
-
-async def test_the_log_on_disk_reaches_back_to_the_older_snapshot(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@simulated
+def test_the_log_on_disk_reaches_back_to_the_older_snapshot():
     """It goes no further, even after a restart. The log in memory has only a margin before the newest."""
-    monkeypatch.setattr("dwd.storage.metastore.wal_file.WAL_FILE_BYTES", 32 * KIB)
-    monkeypatch.setattr("dwd.storage.metastore.wal_file._ZEROS", bytes(32 * KIB))
-    monkeypatch.setattr("dwd.raft.record._MARK_EVERY", 1)
-    ensemble.policy = SnapshotPolicy(entries=30, trailing=2)
-    await ensemble.make(3)
-    machine = ensemble.machines[3]
-    taken = [await _write_until_taken(ensemble, machine) for _ in range(3)]
-    assert machine.running.statistics().begins >= taken[-1] - 2
+    override("dwd.storage.metastore.wal_file.WAL_FILE_BYTES", 32 * KIB)
+    override("dwd.storage.metastore.wal_file._ZEROS", bytes(32 * KIB))
+    override("dwd.raft.record._MARK_EVERY", 1)
+    cluster, taken = Cluster(2, policy=SnapshotPolicy(entries=30, trailing=2)), {}
+    node = cluster.nodes[1]
+    volume = node.services.identity.volume
+    while len(taken) < 4:  # one command per record
+        cluster.write(1)
+        taken[node.consensus.snapshots.newest] = None
+    _, oldest, _, newest = taken
+    until(lambda: node.consensus.statistics().begins >= newest - 2)
     for _ in range(2):
-        await ensemble.write(1)
-        await ensemble.equal()
-        await machine.running.flush()
-        await ensemble.kill(3)
-        repository = SnapshotFiles(machine.directory / "snapshots", machine.store_path, VOLUME)
+        cluster.write(1)
+        cluster.converge()
+        node.call(node.consensus.flush)
+        node.kill()
+        repository = SnapshotFiles(node.data / "snapshots", node.data / "store" / "namespace.db", volume)
         _, older = (manifest for manifest, _ in repository.intact_snapshots())
-        records = list(records_after(machine.directory / "wal", VOLUME, 0))
+        records = list(records_after(node.data / "wal", volume, 0))
         assert continues_from(records, older.index, older.term)
-        assert not continues_from(records, taken[0], older.term)
-        await ensemble.start(3)
+        assert not continues_from(records, oldest, older.term)
+        node.start()
+        until(node.services.mounts.loaded.is_set)
 
 
-async def _leave_behind(ensemble: Ensemble) -> Path:
-    """Stop node 3 until it needs the leader's only snapshot, and return the path of that snapshot's content."""
-    ensemble.policy = SnapshotPolicy(entries=150, trailing=2)
-    await ensemble.make(3)
-    await ensemble.kill(3)
-    await ensemble.write(200)
-    await ensemble.until(lambda: all(ensemble.machines[number].running.snapshots.newest for number in (1, 2)))
-    leader = ensemble.leader()
-    assert leader is not None
-    (content,) = (ensemble.machines[leader.node_id].directory / "snapshots").glob("*.db")
-    return content
+def _leave_behind(prepare=lambda _: None):
+    """Stop node 3 until it needs a snapshot. Return the cluster, that node, and the leader's snapshot."""
+    override("dwd.raft.progress.SNAPSHOT_TICKS_MAX", 3)
+    override("dwd.storage.consensus.snapshots._FETCH_RETRY_S", 0.0)
+    cluster = Cluster(3, policy=SnapshotPolicy(entries=150, trailing=2), hash_entries=64)
+    *peers, behind = cluster.nodes
+    behind.kill()
+    prepare(cluster.leader())
+    cluster.write(200)
+    until(lambda: all(node.consensus.statistics().begins > 100 for node in peers))  # replicas that agree take snapshots
+    assert not any(node.consensus.hashes.problems for node in peers)
+    return cluster, behind, max(cluster.leader().data.glob("snapshots/*.db"))
 
 
-async def test_startup_does_not_install_a_corrupt_snapshot(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+@simulated
+def test_replicas_take_snapshots_while_one_is_offline_and_its_startup_does_not_install_a_corrupt_one():
     """The process died during the installation, and the file was corrupted afterwards."""
-    await _leave_behind(ensemble)
-    with monkeypatch.context() as patch:
-        patch.setattr(
-            "dwd.storage.metastore.sqlite_store.SqliteStore.write_replacement", Mock(side_effect=StoreFailed("ends"))
-        )
-        machine = await ensemble.start(3)
-        await ensemble.until(lambda: machine.failure is not None)
-    corrupt_file(max((machine.directory / "snapshots").glob("*.db")))
-    await ensemble.start(3)
-    assert isinstance(machine.failure, CorruptWal)
+    cluster, behind, _ = _leave_behind()
+    with patch.object(SqliteStore, "write_replacement", lambda *_: current_process().exit(-9)):
+        behind.start()
+        assert behind.daemon.wait(30) == -9
+    corrupt_file(max(behind.data.glob("snapshots/*.db")))
+    with isolated([behind.host]):
+        behind.start()
+        assert (behind.consensus.applied, behind.consensus.recovering) == (0, True)
+    cluster.converge()
 
 
-async def test_a_fetched_snapshot_that_became_corrupt_is_fetched_again(ensemble: Ensemble) -> None:
+@simulated
+def test_a_fetched_snapshot_that_became_corrupt_is_fetched_again():
     """The process died before installing it."""
-    content = await _leave_behind(ensemble)
-    kept = shutil.copytree(content.parent, ensemble.machines[3].directory / "snapshots")
-    ensemble.isolate(3)
-    machine = await ensemble.start(3)
-    await ensemble.until(lambda: machine.running.snapshots._kept[1])  # startup found it intact
-    corrupt_file(kept / content.name)
-    ensemble.cut.clear()
-    await ensemble.equal()
-    assert (kept / content.name).read_bytes() == content.read_bytes()
+    cluster, behind, content = _leave_behind()
+    kept = shutil.copytree(content.parent, behind.data / "snapshots", dirs_exist_ok=True) / content.name
+    with isolated([behind.host]):
+        behind.start()
+        until(lambda: behind.consensus.snapshots._kept[1] > 100)  # startup found it intact
+        corrupt_file(kept)
+    cluster.converge()
+    assert kept.read_bytes() == content.read_bytes()
 
 
-@pytest.mark.parametrize("damage", [corrupt_file, Path.unlink])
-async def test_a_snapshot_damaged_while_it_is_offered_is_replaced(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, damage: Callable[[Path], None]
-) -> None:
+@pytest.mark.parametrize("damage", sampled([corrupt_file, Path.unlink], 2))
+@simulated
+def test_a_snapshot_damaged_while_it_is_offered_is_replaced(damage):
     """Otherwise the follower would keep fetching it until the leader happened to take another."""
-    monkeypatch.setattr("dwd.raft.progress.SNAPSHOT_TICKS_MAX", 3)
-    monkeypatch.setattr("dwd.storage.consensus.snapshots._FETCH_RETRY_S", 0.0)
-    damage(await _leave_behind(ensemble))
-    await ensemble.start(3)
-    await ensemble.equal()
+    cluster, behind, content = _leave_behind()
+    damage(content)
+    behind.start()
+    cluster.converge()
 
 
-async def test_a_leader_reports_a_snapshot_rejected_for_a_corrupt_row(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@simulated
+def test_a_leader_reports_a_snapshot_rejected_for_a_corrupt_row():
     """Every new snapshot would have that row too. The follower gets an intact state from the next leader."""
-    monkeypatch.setattr("dwd.raft.progress.SNAPSHOT_TICKS_MAX", 3)
-    monkeypatch.setattr("dwd.storage.consensus.snapshots._FETCH_RETRY_S", 0.0)
-    first = await ensemble.start(1)
-    corrupt_row(first.store_path, b"\xff" * 9)
-    await ensemble.kill(1)
-    await _leave_behind(ensemble)
-    behind = await ensemble.start(3)
-    await ensemble.until(lambda: first.running.snapshots.problems)
-    assert "a row in this node's state store is corrupt" in first.running.snapshots.problems[0]
-    assert behind.running.applied < 100
-    await ensemble.kill(1)
-    await ensemble.equal()
+    cluster, behind, _ = _leave_behind(lambda leader: corrupt_row(leader.data / "store" / "namespace.db", b"\xff" * 9))
+    leader = cluster.leader()
+    behind.start()
+    assert "a row in this node's state store is corrupt" in until(lambda: leader.consensus.snapshots.problems)[0]
+    assert behind.consensus.applied < 100
+    leader.kill()
+    cluster.converge()
 
 
 @pytest.mark.parametrize(

@@ -7,32 +7,30 @@ from dwd.model.cluster_version import CLOCK_ERAS
 from dwd.model.ids import RequestNumber, SessionId
 from dwd.model.units import NS_PER_S
 from dwd.statemachine.schema.commands import Command, OpenEpoch, RaiseVersion
+from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metadata.routing import SessionOperation
-from tests.unit.fixtures.ensemble import Ensemble
 from tests.unit.fixtures.lone_hooks import METADATA_HOOKS
 from tests.unit.storage.metadata.settable_clock import NOW, Clock
 
 HOURS = 7200 * NS_PER_S
 
 
-async def test_a_clock_that_was_far_ahead_does_not_freeze_timestamps(ensemble: Ensemble) -> None:
+async def test_a_clock_that_was_far_ahead_does_not_freeze_timestamps(consensus: Consensus) -> None:
     """Otherwise all changes for hours would get the same timestamp.
 
     The wrong clock may be a previous leader's or this node's. After a small step back, timestamps stay constant until
     the clock catches up.
     """
-    await ensemble.make(1)
-    first, clock = ensemble.machines[1], Clock()
-    assert first.state is not None
-    metadata = Metadata(first.running, first.state, clock, **METADATA_HOOKS)
+    clock = Clock()
+    metadata = Metadata(consensus, consensus._state, clock, **METADATA_HOOKS)
 
     async def logged_at(now: int) -> int:
         clock.now = now
         await metadata.perform(OpenEpoch())
         return metadata.state.logged
 
-    ensemble.do(Command(NOW + HOURS, OpenEpoch()))
+    consensus.propose([Command(NOW + HOURS, OpenEpoch())])
     assert [await logged_at(now) for now in (NOW, NOW + 1)] == [NOW, NOW + 1]
     assert [await logged_at(now) for now in (NOW + HOURS, NOW + 2)] == [NOW + HOURS, NOW + 2]
     assert await logged_at(NOW - 30 * NS_PER_S) == NOW + 2
@@ -56,29 +54,25 @@ class SteppingClock:
 
 
 @pytest.mark.parametrize(("step", "offsets"), [(1000, [0, 1, 2, 3]), (2, [0, 1, 2, 2]), (0, [0, 0, 0, 0])])
-async def test_a_batch_of_commands_reads_the_clock_twice(ensemble: Ensemble, step: int, offsets: list[int]) -> None:
+async def test_a_batch_of_commands_reads_the_clock_twice(consensus: Consensus, step: int, offsets: list[int]) -> None:
     """Each command gets its own timestamp, so that it is visible as a change. None is ahead of the clock."""
-    await ensemble.make(1)
-    first, clock = ensemble.machines[1], SteppingClock(step)
-    assert first.state is not None
+    clock = SteppingClock(step)
     times: list[int] = []
-    first.running.on_applied.append(lambda command, _: times.append(command.time - NOW))
+    consensus.on_applied.append(lambda command, _: times.append(command.time - NOW))
     operation = SessionOperation(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))
-    Metadata(first.running, first.state, clock, **METADATA_HOOKS).log([operation] * 4)
+    Metadata(consensus, consensus._state, clock, **METADATA_HOOKS).log([operation] * 4)
     assert (times, clock.read_count) == (offsets, 2)
 
 
 async def test_an_operation_that_needs_remote_acks_expedites_the_sync(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+    consensus: Consensus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The sync is expedited before the operation is logged, and only for such operations."""
-    await ensemble.make(1)
-    first, expedited_at = ensemble.machines[1], list[int]()
-    assert first.state is not None
-    metadata = Metadata(first.running, first.state, Clock(), **METADATA_HOOKS)
-    monkeypatch.setattr(metadata.syncs, "hurry", lambda: expedited_at.append(first.running.applied))
+    expedited_at = list[int]()
+    metadata = Metadata(consensus, consensus._state, Clock(), **METADATA_HOOKS)
+    monkeypatch.setattr(metadata.syncs, "hurry", lambda: expedited_at.append(consensus.applied))
     operations = [SessionOperation(OpenEpoch(), SessionId(b""), RequestNumber(0), RequestNumber(0))]
     metadata.log(operations)
-    metadata.is_awaited_remotely, before = lambda operations: OpenEpoch() in operations, first.running.applied
+    metadata.is_awaited_remotely, before = lambda operations: OpenEpoch() in operations, consensus.applied
     metadata.log(operations)
-    assert (expedited_at, first.running.applied) == ([before], before + 1)
+    assert (expedited_at, consensus.applied) == ([before], before + 1)

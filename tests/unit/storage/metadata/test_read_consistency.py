@@ -10,9 +10,10 @@ import trio.testing
 from dwd.model.cluster import ReadLevel
 from dwd.model.ids import ROOT
 from dwd.raft.types import Append, ReadReply
-from dwd.statemachine.schema.commands import Command, SetReadLevel, SetVolumeReadLevel
+from dwd.statemachine.schema.commands import SetReadLevel, SetVolumeReadLevel
 from dwd.storage.metadata.read_consistency import ReadConsistency
-from tests.unit.fixtures.ensemble import Ensemble
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import Cluster, until
 from tests.unit.statemachine.volume import Volume
 
 
@@ -68,24 +69,21 @@ async def test_local_reads_have_bounded_staleness(autojump_clock: trio.testing.M
     assert consistency.level(ROOT) is None
 
 
-async def test_heartbeats_do_not_make_a_lagging_follower_fresh(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await ensemble.make(3)
-    ensemble.do(Command(2, SetVolumeReadLevel(ReadLevel.LOCAL)))
-    await ensemble.write(1)
-    await ensemble.equal()
-    third = ensemble.machines[3]
-    assert third.state is not None
-    deliver = third.deliver
-    monkeypatch.setattr(third, "deliver", lambda message: isinstance(message, Append) or deliver(message))
-    await ensemble.write(10)
-    consistency = ReadConsistency(third.state, third.running.reads, third.running.status)
-    assert consistency.level(ROOT) is ReadLevel.STRONG
-    await ensemble.until(lambda: any(isinstance(message, ReadReply) for message in ensemble.seen))
-    assert consistency.level(ROOT) is ReadLevel.STRONG
-    monkeypatch.setattr(third, "deliver", deliver)
-    await ensemble.until(lambda: consistency.level(ROOT) is None)
+@simulated
+def test_heartbeats_do_not_make_a_lagging_follower_fresh():
+    cluster = Cluster(3)
+    third = cluster.nodes[2]
+    cluster.leader().submit(SetVolumeReadLevel(ReadLevel.LOCAL))
+    cluster.write(1)
+    cluster.converge()
+    consistency = ReadConsistency(third.state, third.consensus.reads, third.consensus.status)
+    with third.dropping(Append):
+        cluster.write(10)
+        cluster.received.clear()
+        assert third.call(consistency.level, ROOT) is ReadLevel.STRONG
+        until(lambda: any(isinstance(message, ReadReply) and message.to == 3 for message in cluster.received))
+        assert third.call(consistency.level, ROOT) is ReadLevel.STRONG
+    until(lambda: third.call(consistency.level, ROOT) is None)
 
 
 def test_a_directory_level_overrides_the_volume_level() -> None:
