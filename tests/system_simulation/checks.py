@@ -1,19 +1,21 @@
 """What must hold once the faults have ended. Shards are counted on the disks, since a daemon's count can be wrong."""
 
 from collections import defaultdict
+from functools import partial
 from pathlib import Path
 
 from dwd.model.protection import parse_protection
 from tests.system_simulation.deployment import DIRECTORIES, Deployment
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.machine.disks import Disk
-from tests.system_simulation.machine.scheduler import now, sleep
+from tests.system_simulation.machine.scheduler import sleep
 from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_until
 from tests.system_simulation.programs import COUNTER, LOG, Workload, check_log, read_or_none
 
-_RETURN_S = 700.0  # a period of the slowest repair
-_SPACE_S = 4500.0  # an hourly sweep, and its second check
+# With real timers, and with short ones
+_RETURN_S = (800.0, 250.0)  # more than a period of the slowest repair
+_SPACE_S = (4000.0, 400.0)  # more than a sweep, and its second check
 
 # These record the past, or wait for an operator's decision.
 _LASTING_CODES = {
@@ -52,9 +54,32 @@ def _require_healthy(region: Region) -> bool:
 
 
 def wait_until_protected(deployment: Deployment) -> None:
-    """Wait until every node reports no problem, and then require that the disks agree."""
+    """Wait until every node reports no problem, other than those that record the past."""
+    seconds = _RETURN_S[deployment.plan.has_short_timers]
     for region in deployment.regions:
-        wait_until(lambda: _require_healthy(region), f"{region} is healthy", _RETURN_S, "protection returns")  # noqa: B023
+        wait_until(partial(_require_healthy, region), f"{region} is healthy", seconds, "protection returns")
+
+
+def wait_for_replication(deployment: Deployment) -> None:
+    for region in deployment.regions if len(deployment.regions) > 1 else ():
+        wait_until(partial(region.is_replicating, len(deployment.regions)), f"{region} has caught up", 300)
+
+
+def remove_failed_writes(workload: Workload) -> None:
+    """Delete the files that lack the data of a write which failed in a failover, as the runbook says."""
+    deployment = workload.deployment
+    wait_for_replication(deployment)
+    primary = deployment.primary()
+    mount = next(mount for mount in deployment.mounts if mount.region is primary)
+    for file in [file for file in workload.files if file.versions[-1].has_failed]:
+        try:
+            read_or_none(mount, file.path)
+        except OSError:
+            HISTORY.reached["files with missing data"] += 1
+            file.begin(None, is_atomic=True)
+            mount.unlink(file.path)
+            mount.sync_directory(file.path.rpartition("/")[0])
+            file.settle()
 
 
 def _missing_shards(region: Region) -> set[str]:
@@ -85,11 +110,9 @@ def check_shards(deployment: Deployment) -> None:
 
 
 def check_repair_has_begun(region: Region, disk: Disk) -> None:
-    """Require that no segment still waits for an offline disk, if other disks could take its shards."""
-    bricks = region.dwd("brick ls")["bricks"]
-    if len(bricks) > 6:
-        healing = region.dwd("heal status")
-        HISTORY.require(not healing["away"], "protection returns", f"the repair still waits for {disk.path}: {healing}")
+    """Require that no segment still waits for the return of an offline disk."""
+    healing = region.dwd("heal status")
+    HISTORY.require(not healing["away"], "protection returns", f"the repair still waits for {disk.path}: {healing}")
 
 
 def check_contents(workload: Workload, mount: Mount) -> None:
@@ -128,7 +151,6 @@ def _remove_tree(mount: Mount, directory: str) -> None:
 def check_space_returns(deployment: Deployment) -> None:
     """Delete all files and snapshots, and wait until no disk has a shard."""
     _remove_tree(deployment.mounts[0], "")
-    began = now()
 
     def is_empty(region: Region) -> bool:
         for snapshot in region.dwd("snapshot ls")["snapshots"]:
@@ -142,5 +164,6 @@ def check_space_returns(deployment: Deployment) -> None:
             raise CommandFailed("shards", f"{len(places)} remain, such as {places[:4]}")
         return True
 
+    seconds = _SPACE_S[deployment.plan.has_short_timers]
     for region in deployment.data_regions:
-        wait_until(lambda: is_empty(region), f"{region} has no shards", _SPACE_S - (now() - began), "space returns")  # noqa: B023
+        wait_until(partial(is_empty, region), f"{region} has no shards", seconds, "space returns")

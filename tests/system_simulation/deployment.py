@@ -18,7 +18,10 @@ DIRECTORIES = ("/work/a", "/work/b", "/work/c")  # with groups, each is a partit
 # Only timers that decide when background work starts, never a lease or timeout on which correctness depends
 _SHORT_TIMERS = {
     "dwd.storage.maintenance.gc._GRACE_S": 6.0,
-    "dwd.storage.maintenance.gc._SWEEP_S": 360.0,
+    "dwd.storage.maintenance.gc._SWEEP_S": 120.0,
+    "dwd.storage.maintenance.conversion._RETRY_S_MAX": 100.0,
+    "dwd.storage.maintenance.healing._PERIOD_S": 100.0,
+    "dwd.storage.maintenance.rebalance._PERIOD_S": 100.0,
     "dwd.storage.maintenance.healing.GRACE_S": 60.0,
     "dwd.storage.maintenance.rebalance._RETRY_S": 10.0,
 }
@@ -97,6 +100,7 @@ class Deployment:
             region = Region(name, is_encrypted=plan.is_encrypted, settings={"snapshot_entries": plan.snapshot_entries})
             region.is_witness = name == "witness"
             options = ("--compression", "zstd") if plan.compresses else ()
+            options += ("--protection", "Replica3") if region.is_witness else ()
             self.regions.append(start_region(region, size, *options, disk_sizes=plan.disk_sizes, sync_s=plan.sync_s))
             if not region.is_witness and plan.protection != "4+2":
                 wait_until(lambda region=region: region.dwd("protect", "/", plan.protection), "the mode is set")

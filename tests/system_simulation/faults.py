@@ -278,7 +278,7 @@ class Fault:
                 sleep(self._draw.uniform(5, 20))
                 disk.plug_in()
                 sleep(self._draw.uniform(5, 20))
-            if now() > began + healing.GRACE_S + 60 and self._disturbances.faults_since(began) == 1:
+            if now() > began + healing.GRACE_S + 30 and self._disturbances.faults_since(began) == 1:
                 checks.check_repair_has_begun(node.region, disk)
             disk.recover()
 

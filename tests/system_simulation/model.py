@@ -14,6 +14,7 @@ _BLOCK_BYTES = 4096
 class Version:
     data: bytes | None  # None if the file is absent
     is_in_progress: bool = False  # a reader may see any mixture of this and the earlier versions
+    has_failed: bool = False  # a call that wrote it has returned an error
 
 
 @dataclass

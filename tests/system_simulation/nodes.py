@@ -186,10 +186,14 @@ class Region:
         return sum(node["role"] in {"leader", "voter"} for node in self.dwd("node ls")["nodes"])
 
     def is_replicating(self, count: int) -> bool:
-        """Return whether this region knows `count` regions, and has nothing to exchange with them."""
+        """Return whether this region knows `count` regions. Raises CommandFailed unless it is level with them."""
         rows = self.dwd("region ls")["regions"]
         self.name_in_group = next((row["name"] for row in rows if row["here"]), "")
-        return len(rows) == count and not any(row["problem"] or row["lag_commands"] for row in rows)
+        if behind := [row for row in rows if row["problem"] or row["lag_commands"]]:
+            raise CommandFailed(
+                "behind", "; ".join(f"{row['name']} by {row['lag_commands']} {row['problem']}" for row in behind)
+            )
+        return len(rows) == count
 
     def leader(self) -> Node:
         """Raises CommandFailed."""

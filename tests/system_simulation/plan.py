@@ -21,7 +21,7 @@ _FAULTS = {
     "hung disk": (2, 2, 90),
     "failing disk": (2, 2, 60),
     "unplugged disk": (2, 2, 60),
-    "flapping disk": (2, 20, 150),
+    "flapping disk": (2, 100, 150),
     "full disks": (2, 5, 40),
     "full metadata disk": (1, 5, 40),
     "lost disk": (3, 1, 20),
@@ -33,7 +33,7 @@ _FAULTS = {
     "kill mount": (2, 0.1, 30),
     "pause mount": (2, 0.5, 40),
     "remount": (1, 0, 0),
-    "pause group": (5, 5, 60),
+    "pause group": (5, 20, 60),
     "kill group": (2, 0, 0),
     "isolate region": (8, 2, 70),
     "kill region": (3, 2, 70),
@@ -117,8 +117,8 @@ def choose(seed: int) -> Plan:
         1,
     )
     has_groups = topology != "regions" and draw.random() < 0.4
-    is_serial = draw.random() < 0.5
-    has_short_timers = draw.random() < 0.95
+    is_serial = draw.random() < 0.6
+    has_short_timers = draw.random() < 0.97
     seconds = draw.choice((15, 30, 45))
     modes = ("4+2", "4+2", "Replica3") if sizes[0] == 1 else ("4+2", "4+2", "2+1", "Replica2", "Replica3")
     return Plan(

@@ -160,6 +160,8 @@ class Writer(Program):
             self._draw.choices((self._create, self._create_without_sync), (4, 1))[0](self._draw.choice(DIRECTORIES))
         else:
             self._draw.choice(changes)(self._draw.choice(self._files))
+        for file in self._files:
+            file.versions[-1].has_failed = file.versions[-1].is_in_progress
 
     def _new_file(self, directory: str) -> FileModel:
         self._names += 1

@@ -23,10 +23,14 @@ REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("dwd.storage.maintenance.read_repair", "await self._report_again(0, list(self._deferred))", "pass"),
     ),
     "f9ceb298": (  # a brick's grace period restarts when the cause of its outage changes
-        ("dwd.storage.bricks.bricks", "entry.state.since if stays_offline else trio.current_time()", "trio.current_time()"),
+        (
+            "dwd.storage.bricks.bricks",
+            "entry.state.since if stays_offline else trio.current_time()",
+            "trio.current_time()",
+        ),
     ),
     "4b800683": (  # fsync does not wait for a change that other regions have not confirmed
-        ("dwd.storage.files.api", "await self._quorum.confirm(number)", "await trio.lowlevel.checkpoint()"),
+        ("dwd.storage.files.api", "await self._quorum.confirm(number)", "pass"),
     ),
     "7a7b5637": (  # a forwarded change runs again after its mount reconnects
         ("dwd.geo.replication.remote_sessions", "import find_resumable, find_session", "import find_session"),

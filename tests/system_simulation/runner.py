@@ -15,7 +15,8 @@ from dataclasses import dataclass, field
 # The real functions, which installation replaces
 _fork, _exit, _kill, _set_handler, _clock = os.fork, os._exit, os.kill, signal.signal, time.monotonic
 
-_REAL_S_MAX = 900  # then the run counts as stuck in a loop
+_WATCH_S = 60  # of processor time
+_PROGRESS_S_MIN = 0.1  # of simulated time; a run that advances less in that time is stuck in a loop
 
 Script = Callable[[], None]
 
@@ -64,14 +65,17 @@ def _simulate(seed: int, script: Script, report: Callable[[Outcome], None]) -> N
         if process.crash:
             HISTORY.record_violation("no crash", f"{process.name} has crashed:\n{process.crash}")
 
-    def give_up(_: int, frame: object) -> None:
-        stack = "".join(traceback.format_stack(frame)[-12:])
-        HISTORY.record_violation("no busy loop", f"the run has taken {_REAL_S_MAX} s of real time, and is in\n{stack}")
-        finish()
+    def check_progress(number: int, frame: object) -> None:
+        nonlocal watched_s
+        if number == signal.SIGQUIT or SCHEDULER.now < watched_s + _PROGRESS_S_MIN:
+            HISTORY.record_violation("no busy loop", f"the run is in\n{''.join(traceback.format_stack(frame)[-12:])}")
+            finish()
+        watched_s = SCHEDULER.now
 
-    began = _clock()
-    _set_handler(signal.SIGALRM, give_up)
-    signal.alarm(_REAL_S_MAX)
+    began, watched_s = _clock(), 0.0
+    for number in (signal.SIGVTALRM, signal.SIGQUIT):
+        _set_handler(number, check_progress)
+    signal.setitimer(signal.ITIMER_VIRTUAL, _WATCH_S, _WATCH_S)
     disks.isolate()
     entropy.seed(seed)
     SCHEDULER.random.seed(f"scheduler {seed}")

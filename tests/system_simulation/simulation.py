@@ -81,6 +81,8 @@ class Simulation:
     def _wait_until_protected(self) -> None:
         for mount in self._deployment.mounts:
             mount.mount()
+        if len(self._deployment.regions) > 1:
+            checks.remove_failed_writes(self._workload)
         checks.wait_until_protected(self._deployment)
 
     def _watch(self) -> None:
@@ -104,9 +106,7 @@ class Simulation:
             mount.unmount()
         for mount in deployment.mounts:
             wait_until(mount.try_to_mount, f"{mount} is mounted again")
-        if (count := len(deployment.regions)) > 1:
-            for region in deployment.regions:
-                wait_until(partial(region.is_replicating, count), f"{region} has caught up", 900)
+        checks.wait_for_replication(deployment)
         for region in deployment.data_regions:
             checks.check_contents(self._workload, next(mount for mount in deployment.mounts if mount.region is region))
             checks.check_fsck(region)

@@ -60,6 +60,7 @@ def _install_in_trio() -> None:
     import trio
 
     trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
+    trio._core._run.perf_counter = clocks.monotonic
     trio.lowlevel.Task.__hash__ = lambda task: task._counter
     trio.lowlevel.start_thread_soon = trio._threads.start_thread_soon = threads.start_worker
 

@@ -9,6 +9,7 @@ from tests.system_simulation.machine import scheduler
 from tests.system_simulation.machine.scheduler import EPOCH_NS, SCHEDULER
 
 _READING_S = 1e-7  # so that no two readings of a wall clock are equal
+_SPIN_S = 5e-6
 _set_times = os.utime
 
 
@@ -17,6 +18,12 @@ def monotonic() -> float:
         return 0.0
     host = SCHEDULER.process.host
     return host.booted_s + SCHEDULER.now * host.clock_rate
+
+
+def perf_counter() -> float:
+    """The product reads this clock in busy loops, which must come to an end."""
+    SCHEDULER.now += _SPIN_S
+    return monotonic()
 
 
 def time_ns() -> int:
@@ -38,7 +45,8 @@ def touch(file: object, times: tuple[float, float] | None = None, **options: obj
 
 
 def install() -> None:
-    time.monotonic = time.perf_counter = time.thread_time = time.process_time = monotonic
+    time.monotonic = time.thread_time = time.process_time = monotonic
+    time.perf_counter = perf_counter
     threading._time = queue.time = monotonic
     time.monotonic_ns = time.perf_counter_ns = lambda: int(monotonic() * 1e9)
     time.time_ns, time.time = time_ns, lambda: time_ns() / 1e9

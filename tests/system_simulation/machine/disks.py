@@ -3,9 +3,11 @@
 Files and SQLite are real. The system calls that wait for a disk take simulated time, and hang or fail with the disk.
 """
 
+import builtins
 import copy
 import ctypes
 import errno
+import io
 import os
 import shutil
 import sqlite3
@@ -24,6 +26,8 @@ _CACHE_HITS = 0.8
 _CACHE_MISS_S = 100e-6
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _open, _close, _dup, _fchmod, _preadv = os.open, os.close, os.dup, os.fchmod, os.preadv
+
+_stream = io.open
 
 _DISKS: dict[int, "Disk"] = {}  # by st_dev
 _FILES: dict[int, tuple[Process, os.stat_result]] = {}  # by descriptor
@@ -92,7 +96,8 @@ class Disk:
     def replace(self) -> None:
         """Lose the contents for good, and mount an empty disk. Open files fail."""
         self.unplug()
-        _DISKS[self._aside.stat().st_dev] = copy.copy(self)  # it stays mounted, so that its st_dev is not reused
+        lost = _DISKS[self._aside.stat().st_dev] = copy.copy(self)  # it stays mounted, so its st_dev is not reused
+        lost.path = self._aside
         self.is_absent = False
         self._format()
 
@@ -140,7 +145,20 @@ def _sync(file: object) -> None:
     clocks.touch(file)  # so that the order of modification times depends on the seed alone
 
 
+def _require_working(path: object) -> None:
+    if isinstance(path, int) or current_process() is None or current_process().name == "simulator":
+        return
+    if any(disk.is_failing and Path(os.fsdecode(path)).is_relative_to(disk.path) for disk in _DISKS.values()):
+        raise OSError(errno.EIO, os.strerror(errno.EIO), path)
+
+
+def _open_stream(file: object, *arguments: object, **options: object) -> io.IOBase:
+    _require_working(file)
+    return _stream(file, *arguments, **options)
+
+
 def _open_file(path: object, flags: int, *arguments: int, **options: int) -> int:
+    _require_working(path)
     descriptor = _open(path, flags, *arguments, **options)
     _FILES[descriptor] = current_process(), os.fstat(descriptor)
     return descriptor
@@ -200,6 +218,7 @@ def install() -> None:
     import sqlcipher3.dbapi2
 
     os.open, os.close, os.dup = _open_file, _close_file, _duplicate
+    io.open = builtins.open = _open_stream
     os.fchmod = lambda descriptor, mode: _fchmod(descriptor, mode) if descriptor < FIRST_DESCRIPTOR else None
     os.fsync = os.fdatasync = _on_disk(_sync, 1.0)
     os.preadv = _read_vector
