@@ -31,8 +31,14 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.region_commands import Acked, Ballot, CastVote, EndVoting, Promise, RestoreShadowed
 from tests.harness.sizes import size
-from tests.unit.geo.region_world import begin
-from tests.unit.statemachine.geo.sites import Site, add_region, create_first_region, next_batch, sync
+from tests.unit.statemachine.geo.sites import (
+    Site,
+    add_region,
+    catch_up_after_joining,
+    create_first_region,
+    next_batch,
+    sync,
+)
 
 HISTORIES = size(50, 150, "DWFS_HISTORIES")
 STEPS = 400
@@ -104,7 +110,7 @@ class World:
             self.acknowledged[b"0"] = b"000000"
             first.write(first.make(b"0").number, 0, b"000000")
         for other in sites[1:]:
-            begin(first, other)
+            catch_up_after_joining(first, other)
 
     def now(self, region: Region) -> int:
         """Return the time on a region's clock."""

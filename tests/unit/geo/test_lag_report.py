@@ -2,144 +2,107 @@
 
 from types import SimpleNamespace
 from typing import cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 import trio
-from msgspec.structs import replace
 from trio.testing import MockClock
 
+from dwd.geo import gossip
 from dwd.geo.core.lag import Staleness
 from dwd.geo.gossip import RegionGossip
 from dwd.geo.lag_report import RegionLag
 from dwd.geo.regions import Regions
+from dwd.geo.replication.feed_client import FeedClient
 from dwd.geo.replication.progress import ReplicationProgress
 from dwd.geo.supervisor import ReplicationSupervisor
-from dwd.model.cluster_version import CLOCK_ERAS
+from dwd.model.cluster_version import CLOCK_ERAS, NEWEST
 from dwd.model.errors import RegionNotTrusted, Unreachable
 from dwd.model.ids import LogIndex, SessionId
-from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode, RegionAdminState, RegionId
+from dwd.model.region import LagTarget, RegionAdminState, RegionId
 from dwd.model.units import NS_PER_S
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import hybrid_clock, merge
-from dwd.statemachine.geo.realms import shown
-from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import OpenSession, RaiseVersion
 from dwd.statemachine.schema.region_commands import Acked, Confirm
 from dwd.statemachine.schema.store_memory import MemoryStore
 from dwd.wire import health
 from dwd.wire.region_messages import AskRegions, KnownRegions
-from tests.unit.geo.groups import THREE, TWO, group, nothing, regions_of
-from tests.unit.geo.region_world import TrioClock, World, running
+from tests.system_simulation.history import HISTORY
+from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.nodes import wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.storage_node import TrioClock
+from tests.unit.geo.daemons import (
+    settle,
+    start_regions,
+)
+from tests.unit.geo.feed_ends import FeedEnd
+from tests.unit.geo.groups import THREE, TWO, group, nothing, regions_of, set_admin_state
 from tests.unit.statemachine.geo.merging_sites import Site, copy_rows, make, sites
 from tests.unit.statemachine.geo.sites import add_region, copy_of, create_first_region, cursor, ship, sync
 
 
-async def test_a_clock_that_is_far_ahead_raises_a_steady_alarm(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, autojump_clock: MockClock
-) -> None:
+def _symptoms(region, text: str) -> list[str]:
+    return [symptom.code for symptom in region.run(lambda: list(region.geo.lag.symptoms())) if text in symptom.text]
+
+
+def _active_active():
+    regions = start_regions("east", "west")
+    regions[0].dwd("geo mode", "/", "active-active")
+    settle(*regions)
+    return regions
+
+
+@pytest.mark.long
+@simulated
+def test_a_clock_that_is_far_ahead_raises_a_steady_alarm():
     """Every poll shows it, although the link keeps working. It is logged once."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    site.do(replace(shown(region_rows.realms(site.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
-    async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
-        replication_supervisor = world.regions[two.region].replication_supervisor()
-        lag = RegionLag(
-            regions_of(two),
-            replication_supervisor,
-            TrioClock(),
-            lambda: True,
-            tuple,
-            {},
-            LagTarget(),
-            is_out_of_sync=lambda _: False,
-        )
-        nursery.start_soon(replication_supervisor.run)
-        site.make(b"early")
-        with monkeypatch.context() as patch:
-            patch.setattr(hybrid_clock, "is_ahead", lambda *_: True)
-            await trio.sleep(16)
-            for _ in range(50):
-                await trio.sleep(0.07)
-                assert [(symptom.code, "ahead" in symptom.text) for symptom in lag.symptoms()] == [
-                    (health.REGION_AWAY, True)
-                ]
-        assert caplog.text.count("ahead") == 1
-        await trio.sleep(3)
-        assert two.find(b"early") is not None
-        assert {row.state for row in lag.rows()} == {"active"}
-        nursery.cancel_scope.cancel()
+    east, west = _active_active()
+    east.nodes[0].host.wall_offset_ns = 7200 * NS_PER_S
+    assert east.make("/early")
+    wait_until(lambda: _symptoms(west, "ahead"), "the alarm is raised", 30)
+    for _ in range(50):
+        sleep(0.07)
+        assert _symptoms(west, "ahead") == [health.REGION_AWAY]
+    assert sum("west1" in line and "cannot be logged" in line[:70] for _, line in HISTORY.lines) == 1
+    west.nodes[0].host.wall_offset_ns = 7200 * NS_PER_S
+    settle(east, west)
+    assert west.find("/early")
+    assert west.row_of(east)["state"] == "active"
 
 
-async def test_a_region_is_warned_that_its_timestamps_are_in_the_future(autojump_clock: MockClock) -> None:
-    """One command under a wrong clock is enough. Below cluster version 8, fixing the clock does not help."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    site.do(replace(shown(region_rows.realms(site.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
-    async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
-        replication_supervisor = {site: world.regions[site.region].replication_supervisor() for site in (site, two)}
-        local, remote = (
-            RegionLag(
-                regions_of(site),
-                supervisor,
-                TrioClock(),
-                lambda: True,
-                tuple,
-                {},
-                LagTarget(),
-                is_out_of_sync=lambda _: False,
-            )
-            for site, supervisor in replication_supervisor.items()
-        )
-        for supervisor in replication_supervisor.values():
-            nursery.start_soon(supervisor.run)
-        await trio.sleep(3)
-        assert not list(local.symptoms())
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("tests.unit.statemachine.volume.STEP_NS", 365 * 86_400 * NS_PER_S // len(site.log))
-            site.do(OpenSession(SessionId(b"s" * 16), "a mount"))
-        site.make(b"when the clock was right again")
-        await trio.sleep(30)
-        assert two.find(b"when the clock was right again") is None
-        assert [(symptom.code, "ahead" in symptom.text) for symptom in remote.symptoms()] == [
-            (health.REGION_AWAY, True)
-        ]
-        assert [(symptom.code, "upgrade finalize" in symptom.text) for symptom in local.symptoms()] == [
-            (health.REGION_LAGS, True)
-        ]
-        nursery.cancel_scope.cancel()
+@pytest.mark.long
+@simulated
+def test_a_region_is_warned_that_its_timestamps_are_in_the_future():
+    """One command under a wrong clock is enough. Until the regions know that all have version 8, it stays in force."""
+    gossip.CLOCK_ERAS = NEWEST + 1
+    east, west = _active_active()
+    assert not _symptoms(east, "")
+    with patch.object(east.nodes[0].host, "wall_offset_ns", 365 * 86_400 * NS_PER_S):
+        east.perform(OpenSession(SessionId(b"s" * 16), "a mount"))
+    assert east.make("/when the clock was right again")
+    sleep(30)
+    assert west.find("/when the clock was right again") is None
+    assert (_symptoms(west, "ahead"), _symptoms(east, "upgrade finalize")) == (
+        [health.REGION_AWAY],
+        [health.REGION_LAGS],
+    )
 
 
-async def test_the_report_shows_the_share_of_changes_that_arrived_in_time(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+@simulated
+def test_the_report_shows_the_share_of_changes_that_arrived_in_time():
     """Three arrive at once and one exceeds the target; each counts once."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world, trio.open_nursery() as nursery:
-        primary, replication_supervisor = world.regions[site.region], world.regions[two.region].replication_supervisor()
-        lag = RegionLag(
-            regions_of(two),
-            replication_supervisor,
-            TrioClock(),
-            lambda: True,
-            tuple,
-            {},
-            LagTarget(),
-            is_out_of_sync=lambda _: False,
-        )
-        nursery.start_soon(replication_supervisor.run)
-        await trio.sleep(1)
-        assert lag.report("one").regions[0].in_time_share is None
-        for name in (b"a", b"b", b"c"):
-            assert await primary.make(name)
-        await trio.sleep(1)
-        assert await primary.make(b"late")
-        monkeypatch.setattr("tests.unit.statemachine.volume.STEP_NS", 120 * NS_PER_S)  # from one command to the next
-        await trio.sleep(1)
-        (row,) = lag.report("one").regions
-        assert (row.arrived, row.arrived_in_time, row.in_time_share) == (4, 3, 0.75)
-        nursery.cancel_scope.cancel()
+    east, west = start_regions("east", "west")
+    west.restart()
+    assert wait_until(lambda: west.row_of(east), "the region serves")["in_time_share"] is None
+    assert all(east.make(path) for path in ("/a", "/b", "/c"))
+    wait_until(lambda: west.find("/c"), "the files have arrived")
+    west.nodes[0].host.wall_offset_ns = 120 * NS_PER_S
+    assert east.make("/late")
+    wait_until(lambda: west.find("/late"), "the last file has arrived")
+    row = west.row_of(east)
+    assert (row["arrived"], row["arrived_in_time"], row["in_time_share"]) == (4, 3, 0.75)
 
 
 async def test_a_region_suspects_its_removal_only_if_no_peer_replies(autojump_clock: MockClock) -> None:
@@ -209,25 +172,15 @@ async def test_a_region_restored_from_a_backup_is_not_reported_as_in_sync(autoju
     assert sync(site, two)
     site.store, site.log = cast("MemoryStore", store), log
     site.restart()
-    world = World()
-    world.add(site)
-    async with trio.open_nursery() as nursery:
-        replication_supervisor = world.add(two).replication_supervisor()
-        nursery.start_soon(replication_supervisor.run)
-        await trio.sleep(3)
-        lag = RegionLag(
-            regions_of(two),
-            replication_supervisor,
-            TrioClock(),
-            lambda: True,
-            tuple,
-            {},
-            LagTarget(),
-            is_out_of_sync=lambda _: False,
-        )
-        (row,) = lag.report("one").regions
-        assert (row.state, "older copy" in row.problem) == ("away", True)
-        nursery.cancel_scope.cancel()
+    source = FeedEnd(two, FeedEnd(site)).source(site.region)
+    with trio.move_on_after(3):
+        await FeedClient(source).run()
+    supervisor = cast("ReplicationSupervisor", SimpleNamespace(progress={site.region: source.progress}))
+    lag = RegionLag(
+        regions_of(two), supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget(), is_out_of_sync=lambda _: False
+    )
+    (row,) = lag.report("one").regions
+    assert (row.state, "older copy" in row.problem) == ("away", True)
 
 
 def _problems(site: Site) -> dict[str, str]:
@@ -283,7 +236,14 @@ async def test_a_region_lags_until_its_full_resync_has_ended(autojump_clock: Moc
     idle = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
     primary, late = (
         RegionLag(
-            regions_of(site), idle, TrioClock(), lambda: True, tuple, {}, LagTarget(), is_out_of_sync=lambda _: False
+            regions_of(site),
+            idle,
+            Mock(now_ns=int),
+            lambda: True,
+            tuple,
+            {},
+            LagTarget(),
+            is_out_of_sync=lambda _: False,
         )
         for site in (site, two)
     )
@@ -338,7 +298,7 @@ async def test_the_primary_estimates_the_bytes_left_in_a_full_resync(autojump_cl
 
 @pytest.mark.parametrize("admin_state", [RegionAdminState.PAUSED, RegionAdminState.REMOVED])
 async def test_the_last_data_region_beside_a_witness_is_reported(admin_state: RegionAdminState, autojump_clock) -> None:
-    site, world = create_first_region(), World()
+    site = create_first_region()
     two = add_region("two", [site])
     add_region("witness", [site, two], witness=True)
     supervisor = cast("ReplicationSupervisor", SimpleNamespace(progress={}))
@@ -346,7 +306,7 @@ async def test_the_last_data_region_beside_a_witness_is_reported(admin_state: Re
         regions_of(site), supervisor, TrioClock(), lambda: True, tuple, {}, LagTarget(), is_out_of_sync=lambda _: False
     )
     assert health.SINGLE_COPY not in {symptom.code for symptom in lag.symptoms()}
-    await world.add(site).stand(world.add(two), admin_state)
+    set_admin_state(site, two, admin_state)
     assert health.SINGLE_COPY in {symptom.code for symptom in lag.symptoms()}
 
 

@@ -33,8 +33,8 @@ from dwd.wire.peer_messages import PeerDone
 from dwd.wire.region_messages import AcknowledgeFeed, AskRegions, JoinRegion, RegionAccepted
 from tests.harness.time_limits import HANG_S
 from tests.unit.fixtures.fakes import MemorySegments
+from tests.unit.fixtures.storage_node import TrioClock
 from tests.unit.geo.groups import ONE, THREE, TWO, AloneMetadata, group, nothing, put_region, regions_of
-from tests.unit.geo.region_world import TrioClock
 from tests.unit.statemachine.volume import MIRROR, Volume
 
 

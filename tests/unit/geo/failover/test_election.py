@@ -1,96 +1,84 @@
-"""Automatic failover after the loss of the primary, with the services of several regions on a simulated network."""
+"""Automatic failover after the loss of the primary."""
 
 import pytest
-import trio
-from msgspec.structs import replace
-from trio.testing import MockClock
 
 from dwd.model.errors import Unreachable
-from dwd.model.region import ROOT_REALM
-from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.outcomes import Done
-from tests.unit.geo.region_world import TrioClock, running
-from tests.unit.statemachine.geo.sites import add_region, create_first_region, ship
+from tests.cluster.simulated import in_background
+from tests.system_simulation.machine.network import NETWORK
+from tests.system_simulation.machine.scheduler import now, sleep
+from tests.system_simulation.nodes import wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import lose, restore_links, settle, start_regions, without_calls
 
 
-async def test_the_primary_keeps_its_lease_while_a_majority_supports_it(autojump_clock: MockClock) -> None:
-    site = create_first_region()
-    two = add_region("two", [site])
-    three = add_region("three", [site, two], witness=True)
-    async with running(site, two, three) as world:
-        await trio.sleep(3)
-        primary = world.regions[site.region]
-        assert primary.holds
-        world.lost.add(three.region)
-        await trio.sleep(600)
-        assert primary.holds
-        assert {region.realm.epoch for region in world.regions.values()} == {1}
-        world.lost.add(two.region)
-        await trio.sleep(10)
-        assert not primary.holds
-        assert not world.regions[two.region].holds
-
-
-async def test_another_region_is_elected_when_the_primary_is_lost(autojump_clock: MockClock) -> None:
+@simulated
+def test_another_region_is_elected_when_the_primary_is_lost():
     """It gets the witness's changes, and does not take over until the old primary has stopped acknowledging."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    witness = add_region("three", [site, two], witness=True)
-    async with running(site, two, witness) as world:
-        await trio.sleep(3)
-        site.make(b"known to a witness")
-        ship(site, witness)
-        old, new = world.regions[site.region], world.regions[two.region]
-        world.lost.add(site.region)
-        with trio.fail_after(30):
-            while not new.holds:
-                assert not (old.holds and new.realm.primary == two.region)
-                if new.realm.primary == two.region:
-                    ship(two, witness)
-                await trio.sleep(0.1)
-        assert two.find(b"known to a witness") is not None
-        assert not old.holds
+    old, new, _ = start_regions("east", "west", "witness", level="quorum", fails_over=True)
+    lose(new)
+    assert old.make("/known to a witness")
+    lose(old)
+    deadline = now() + 30
+    while not new.holds:
+        assert not (new.realm.primary == new.id and old.holds)
+        assert now() < deadline
+        sleep(0.1)
+    assert new.find("/known to a witness")
+    assert not old.holds
 
 
-async def test_a_primary_that_no_region_can_reach_is_replaced(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_the_primary_keeps_its_lease_while_a_majority_supports_it():
+    regions = primary, other, witness = start_regions("east", "west", "witness", level="quorum", fails_over=True)
+    lose(witness)
+    sleep(120)
+    assert primary.holds
+    assert {region.realm.epoch for region in regions} == {1}
+    lose(witness, other)
+    sleep(10)
+    assert not primary.holds
+    assert not other.holds
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("third", ["south", "witness"])
+@simulated
+def test_a_primary_that_no_region_can_reach_acknowledges_nothing_and_is_replaced(third):
     """This holds even if its outgoing links work, because the other regions cannot fetch its changes."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    three = add_region("three", [site, two])
-    async with running(site, two, three) as world:
-        await trio.sleep(3)
-        world.cut |= {(other.region, site.region) for other in (two, three)}
-        await trio.sleep(8)
-        assert not world.regions[site.region].holds
-        await trio.sleep(30)
-        assert any(world.regions[other.region].realm.primary == other.region for other in (two, three))
+    primary, *others = start_regions("east", "west", third, level="quorum", fails_over=True)
+    primary.mount.write_file("/acknowledged", bytes(5 << 20))
+    with without_calls(*((other, primary) for other in others)):
+        NETWORK.reset(primary.nodes[0].host)  # which ends the pending requests
+        with pytest.raises(OSError, match=r"Input/output|Read-only"):
+            primary.mount.mkdir("/never")
+        assert not primary.holds
+        (new,) = wait_until(lambda: [other for other in others if other.holds], "another region is the primary", 30)
+        new.mount.mkdir("/new")
+    settle(primary, *others)
+    assert primary.mount.listdir("/") == new.mount.listdir("/") == ["acknowledged", "new"]
 
 
-async def test_a_change_undone_by_another_primary_is_not_acknowledged(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_a_change_undone_by_another_primary_is_not_acknowledged():
     """This holds even if the region is the primary again by the time a quorum has the later changes."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    three = add_region("three", [site, two])
-    async with running(site, two, three) as world:
-        await trio.sleep(3)
-        levels = world.regions[site.region].levels
-        made = Done((site.make(b"f"),))
-        assert levels.is_far(made)
-        with pytest.RaisesGroup(pytest.RaisesExc(Unreachable, match="another region")):
-            async with trio.open_nursery() as waiting:
-                waiting.start_soon(levels.reached, made)
-                await trio.sleep(0.1)
-                realm = world.regions[site.region].realm
-                region_rows.put_realm(site.state, replace(realm, epoch=9, reached=site.state.index))
-                ship(site, two)
-                ship(site, three)
-                levels.record_grant(ROOT_REALM, two.region, 9, TrioClock().now_ns())
+    primary, *_ = start_regions("east", "west", "south", level="quorum", fails_over=True)
+    lose(primary)
+    made = primary.begin_make("/f")
+    waiting = in_background(pytest.raises, Unreachable, primary.run, primary.geo.levels.reached, made)
+    sleep(0.1)
+    primary.alter_realm(epoch=9, reached=primary.state.index)
+    restore_links()
+    assert waiting().match("another region")
 
 
-async def test_a_primary_with_a_lease_does_not_override_a_forced_promotion(autojump_clock: MockClock) -> None:
-    site = create_first_region()
-    two = add_region("two", [site])
-    async with running(site, two, add_region("three", [site, two], witness=True)) as world:
-        await world.regions[two.region].take_over()
-        await trio.sleep(20)
-        assert world.regions[site.region].realm.epoch == 1
+@pytest.mark.long
+@simulated
+def test_a_primary_with_a_lease_does_not_override_a_forced_promotion():
+    primary, other, _ = start_regions("east", "west", "witness", level="quorum", fails_over=True)
+    with without_calls((primary, other)):
+        other.take_over()
+        sleep(20)
+        assert (primary.realm.epoch, primary.realm.primary) in {(1, primary.id), (2, other.id)}
+    assert (other.realm.epoch, other.realm.primary) == (2, other.id)

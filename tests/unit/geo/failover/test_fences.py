@@ -1,158 +1,165 @@
 """Degraded writes with two data regions and a witness, and the fences that keep a failover from losing them."""
 
-from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
-import trio
-from msgspec.structs import replace
 
 from dwd.geo.core.fences import ConfirmedFences
 from dwd.geo.failover.witness_catchup import WitnessCatchup
-from dwd.model.cluster_version import NEWEST
-from dwd.model.errors import RegionRefused, UpgradeBlocked
-from dwd.model.region import GeoLevel
+from dwd.geo.replication.feed_client import SourceRegion
 from dwd.statemachine.geo import degraded_writes
 from dwd.statemachine.geo.votes import ballot
-from dwd.statemachine.schema import group_version, region_rows
-from dwd.statemachine.schema.commands import FileData, RaiseVersion, StoreData
+from dwd.statemachine.schema import group_version
 from dwd.statemachine.schema.region_commands import CastVote
 from dwd.wire.region_messages import FailoverFence, UpdateFailoverFence
-from tests.unit.geo.groups import settings_of
-from tests.unit.geo.region_world import pulling, running
-from tests.unit.statemachine.geo.sites import add_region, create_first_region
+from tests.system_simulation.machine.network import NETWORK
+from tests.system_simulation.machine.scheduler import now, sleep
+from tests.system_simulation.nodes import CommandFailed, wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import hang, lose, restore_links, start_regions, watching_requests, without_calls
 
 
-@asynccontextmanager
-async def _regions(*, is_current=True, level=GeoLevel.QUORUM, allow=True):
-    site = create_first_region()
-    two = add_region("two", [site])
-    sites = site, two, add_region("three", [site, two], witness=True)
-    for each in sites if is_current else ():
-        each.do(RaiseVersion(NEWEST))
-        each.do(group_version.RECORD)
-    site.make(b"file")
-    async with running(*sites, level=level) as world, pulling(world):
-        if allow:
-            await _set(world.regions[site.region], allow=True)
-        assert await _write(world.regions[site.region], b"old")
-        yield world, *world.regions.values()
+def _regions(*, level="quorum", allow=True):
+    regions = primary, *_ = start_regions("east", "west", "witness", level=level, fails_over=True)
+    if allow:
+        wait_until(lambda: _set(primary, "allow"), "all regions have reported their version")
+    assert primary.make("/file")
+    assert primary.write("/file", b"old")
+    return regions
 
 
-async def _set(region, *, allow):
-    return await settings_of(region.site, region.calls).set_failover("/", fails_over=True, degraded=allow)
-
-
-async def _write(region, data, offset=0):
-    file = FileData(region.site.find(b"file").number, ((offset, len(data), 0),))
-    return await region.change(StoreData(region.site.segment(data), (file,)))
-
-
-def _read(region):
-    return region.site.read(region.site.find(b"file").number)
+def _set(region, choice):
+    return region.dwd("geo failover", "/", "on", "--degraded-writes", choice)
 
 
 def _is_out_of_sync(observer, region):
-    return observer.fail_over.fences.is_out_of_sync(region_rows.find_region(observer.site.state, region.site.region))
+    return observer.run(observer.geo.fail_over.fences.is_out_of_sync, observer.record_of(region))
 
 
-async def test_a_region_takes_over_only_when_it_has_the_degraded_writes(autojump_clock):
-    async with _regions() as (world, primary, other, witness):
-        assert not _is_out_of_sync(witness, other)
-        world.lost = {other.site.region}
-        with trio.fail_after(12):
-            for data in (b"one", b"two", b"new"):
-                assert await _write(primary, data)
-            assert await primary.make(b"later")
-        assert _is_out_of_sync(primary, other)
-        assert _is_out_of_sync(witness, other)
-        world.lost = {primary.site.region}
-        await trio.sleep(30)
-        assert not other.holds
-        world.lost.clear()
-        await trio.sleep(15)
-        assert not _is_out_of_sync(primary, other)
-        world.lost = {primary.site.region}
-        await trio.sleep(20)
+def _update_fence(witness, primary, upto, replicated):
+    return witness.run(witness.geo.fail_over.fences.handle_request, primary.id, UpdateFailoverFence(upto, replicated))
+
+
+@simulated
+def test_a_region_takes_over_only_when_it_has_the_degraded_writes():
+    primary, other, witness = _regions()
+    assert not _is_out_of_sync(witness, other)
+    lose(other)
+    began = now()
+    assert all(primary.write("/file", data) for data in (b"one", b"two", b"new"))
+    assert primary.make("/later")
+    assert now() - began < 12
+    assert _is_out_of_sync(primary, other)
+    assert _is_out_of_sync(witness, other)
+    lose(primary)
+    sleep(30)
+    assert not other.holds
+    restore_links()
+    wait_until(lambda: not any(_is_out_of_sync(each, other) for each in (primary, witness)), "the fence is lifted", 30)
+    lose(primary)
+    wait_until(lambda: other.holds, "the other region is the primary", 30)
+    assert other.read("/file") == b"new"
+    began = now()
+    assert other.write("/file", b"end")
+    assert now() - began < 5
+
+
+@pytest.mark.long
+@simulated
+def test_a_candidate_that_has_the_commands_without_their_data_is_rejected():
+    primary, other, witness = _regions()
+    lose(other)
+    assert primary.write("/file", b"new", 3)
+    assert primary.make("/later")
+    lose(primary)
+    wait_until(lambda: not other.row_of(witness)["problem"], "the witness is reachable")
+    catchup = WitnessCatchup(other.metadata, other.geo.profiles, primary.id)
+    other.run(lambda: catchup.inherit([witness.id], include_passable=True))
+    sleep(30)
+    assert (other.read("/file"), other.holds) == (b"old???", False)
+
+
+@pytest.mark.long
+@simulated
+def test_writes_stop_waiting_for_a_region_that_votes_but_lags():
+    primary, *_ = _regions()
+    SourceRegion.keep = hang
+    began = now()
+    assert primary.write("/file", b"new")
+    assert now() - began > 10
+
+
+@pytest.mark.long
+@simulated
+def test_an_isolated_primary_requests_no_fence():
+    primary, other, witness = _regions()
+    with without_calls((other, primary), (witness, primary)):
+        NETWORK.reset(primary.nodes[0].host)  # which ends the pending requests
+        assert not primary.write("/file", b"new")
         assert other.holds
-        assert _read(other) == b"new"
-        with trio.fail_after(5):
-            assert await _write(other, b"end")
+        assert _update_fence(witness, primary, 999, 0) == FailoverFence(0, ())
 
 
-async def test_a_candidate_that_has_the_commands_without_their_data_is_rejected(autojump_clock):
-    async with _regions() as (world, primary, other, witness):
-        world.lost = {other.site.region}
-        assert await _write(primary, b"new", 3)
-        assert await primary.make(b"later")
-        world.lost = {primary.site.region}
-        catchup = WitnessCatchup(other.metadata, other.calls, primary.site.region)
-        await catchup.inherit([witness.site.region], include_passable=True)
-        await trio.sleep(30)
-        assert (_read(other), other.holds) == (b"old???", False)
+@pytest.mark.long
+@simulated
+def test_a_delayed_request_neither_lowers_nor_releases_a_fence():
+    primary, _, witness = _regions()
+    for upto, replicated, expected in ((900, 0, 900), (800, 0, 900), (0, 899, 900), (0, 900, 0)):
+        assert _update_fence(witness, primary, upto, replicated).upto == expected
 
 
-async def test_writes_stop_waiting_for_a_region_that_votes_but_lags(autojump_clock, monkeypatch):
-    async with _regions() as (_, primary, other, _):
-        monkeypatch.setattr(other.segments, "write", lambda *_: trio.Event().wait())
-        started = trio.current_time()
-        assert await _write(primary, b"new")
-        assert trio.current_time() - started > 10
+def test_a_fence_counts_once_enough_voters_have_confirmed_it():
+    fences, realm = ConfirmedFences(), Mock(id=0, voters=(1, 2, 3, 4))
+    for voter in (3, 4):
+        assert not fences.cover(realm, 5)
+        fences.record(realm.id, voter, 5)
+    assert (fences.cover(realm, 5), fences.cover(realm, 6)) == (True, False)
 
 
-async def test_an_isolated_primary_requests_no_fence(autojump_clock):
-    async with _regions() as (world, primary, other, witness):
-        world.cut = {(region.site.region, primary.site.region) for region in (other, witness)}
-        assert not await _write(primary, b"new")
-        assert other.holds
-        late = await witness.fail_over.fences.handle_request(primary.site.region, UpdateFailoverFence(999, 0))
-        assert late == FailoverFence(0, ())
+@pytest.mark.long
+@simulated
+def test_a_candidate_that_lost_acknowledges_again():
+    primary, other, _ = _regions(allow=False)
+    other.perform(CastVote(other.run(ballot, other.state, other.realm, 2), other.realm.renewed))
+    sleep(20)
+    assert primary.write("/file", b"new")
 
 
-async def test_a_delayed_request_neither_lowers_nor_releases_a_fence(autojump_clock):
-    async with _regions() as (_, primary, _, witness):
-        for upto, replicated, expected in ((900, 0, 900), (800, 0, 900), (0, 899, 900), (0, 900, 0)):
-            request = UpdateFailoverFence(upto, replicated)
-            assert (await witness.fail_over.fences.handle_request(primary.site.region, request)).upto == expected
-        fences, realm = ConfirmedFences(), replace(primary.realm, voters=(1, 2, 3, 4))
-        for voter in (3, 4):
-            assert not fences.cover(realm, 5)
-            fences.record(realm.id, voter, 5)
-        assert (fences.cover(realm, 5), fences.cover(realm, 6)) == (True, False)
+@pytest.mark.long
+@simulated
+def test_refusing_degraded_writes_keeps_the_fence_for_manual_promotion():
+    primary, other, _ = _regions()
+    lose(other)
+    assert primary.write("/file", b"new")
+    assert not _set(primary, "refuse")["realm"]["degraded_writes"]
+    assert not primary.write("/file", b"two")
+    other.alter_realm(voters=())
+    lose(primary)
+    with pytest.raises(CommandFailed, match="nowhere else"):
+        other.dwd("region promote")
+    assert "nowhere else" in other.dwd("region promote", "--force")["warning"]
 
 
-async def test_a_candidate_that_lost_acknowledges_again(autojump_clock):
-    async with _regions(allow=False) as (_, primary, other, _):
-        await other.metadata.perform(CastVote(ballot(other.site.state, other.realm, 2), other.realm.renewed))
-        await trio.sleep(20)
-        assert await _write(primary, b"new")
+@pytest.mark.long
+@simulated
+def test_a_group_with_an_older_region_uses_no_fences():
+    asked = set()
+    group_version.is_recorded = lambda _: False
+    primary, *_ = _regions(allow=False)
+    with watching_requests(lambda *call: asked.add(type(call[2]))):
+        with pytest.raises(CommandFailed, match="upgrade"):
+            _set(primary, "allow")
+        sleep(5)
+    assert asked
+    assert UpdateFailoverFence not in asked
 
 
-async def test_refusing_degraded_writes_keeps_the_fence_for_manual_promotion(autojump_clock):
-    async with _regions() as (world, primary, other, _):
-        world.lost = {other.site.region}
-        assert await _write(primary, b"new")
-        assert not (await _set(primary, allow=False)).realm.degraded_writes
-        assert not await _write(primary, b"two")
-        world.lost = {primary.site.region}
-        region_rows.put_realm(other.site.state, replace(other.realm, voters=()))
-        settings = settings_of(other.site, other.calls)
-        with pytest.raises(RegionRefused, match="nowhere else"):
-            await settings.promote("", "", force=False, dry_run=False)
-        assert "nowhere else" in (await settings.promote("", "", force=True, dry_run=False)).warning
-
-
-async def test_a_group_with_an_older_region_uses_no_fences(autojump_clock):
-    async with _regions(is_current=False, allow=False) as (world, primary, _, _):
-        with pytest.raises(UpgradeBlocked):
-            await _set(primary, allow=True)
-        await trio.sleep(5)
-        assert UpdateFailoverFence not in map(type, world.asked)
-
-
-async def test_level_strong_has_no_degraded_writes(autojump_clock):
-    async with _regions(level=GeoLevel.STRONG, allow=False) as (world, primary, other, _):
-        with pytest.raises(RegionRefused, match="level quorum"):
-            await _set(primary, allow=True)
-        primary.site.do(degraded_writes.setting(primary.site.state, primary.realm, allow=True))
-        world.lost = {other.site.region}
-        assert not await _write(primary, b"new")
+@pytest.mark.long
+@simulated
+def test_level_strong_has_no_degraded_writes():
+    primary, other, _ = _regions(level="strong", allow=False)
+    with pytest.raises(CommandFailed, match="level quorum"):
+        _set(primary, "allow")
+    primary.perform(primary.run(lambda: degraded_writes.setting(primary.state, primary.realm, allow=True)))
+    lose(other)
+    assert not primary.write("/file", b"new")

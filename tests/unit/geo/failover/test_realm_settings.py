@@ -20,8 +20,8 @@ from dwd.statemachine.geo.conflict_names import has_portable_names
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import RaiseVersion, SetXattr
 from dwd.wire.region_messages import AskLeaves, AskRegions, CloseRealm, KnownRegions
+from tests.unit.fixtures.storage_node import TrioClock
 from tests.unit.geo.groups import THREE, TWO, group, regions_of, settings_of
-from tests.unit.geo.region_world import TrioClock
 from tests.unit.statemachine.volume import DIRECTORY, Volume
 
 if TYPE_CHECKING:

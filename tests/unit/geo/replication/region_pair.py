@@ -6,12 +6,10 @@ from typing import cast
 from unittest.mock import AsyncMock
 
 import attrs
-import trio
 from msgspec.structs import replace
 
 from dwd.geo.core import resync_source
 from dwd.geo.core.fetch_planner import bytes_of
-from dwd.geo.replication.backfill import Backfiller
 from dwd.geo.resync.client import ResyncClient
 from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.model.errors import DataMissing
@@ -33,7 +31,7 @@ from dwd.wire.region_messages import (
     SyncAnswer,
     SyncBegun,
 )
-from tests.unit.geo.region_world import Region, World, pulling
+from tests.unit.geo.feed_ends import FeedEnd
 from tests.unit.statemachine.geo.sites import add_region, copy_of, create_first_region, sync
 
 
@@ -41,9 +39,8 @@ from tests.unit.statemachine.geo.sites import add_region, copy_of, create_first_
 class Pair:
     """A primary and a secondary region that share one empty file."""
 
-    world: World = attrs.field(factory=World)
-    primary: Region = attrs.field(init=False)
-    secondary: Region = attrs.field(init=False)
+    primary: FeedEnd = attrs.field(init=False)
+    secondary: FeedEnd = attrs.field(init=False)
     file: InodeNumber = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -51,7 +48,9 @@ class Pair:
         two = add_region("two", [site])
         self.file = site.make(b"f").number
         sync(site, two)
-        self.primary, self.secondary = self.world.add(site), self.world.add(two)
+        self.primary = FeedEnd(site)
+        self.secondary = FeedEnd(two, self.primary)
+        self.primary.sources.append(self.secondary)
 
     def write(self, offset: int, data: bytes) -> None:
         """Write to the file on the primary."""
@@ -86,14 +85,6 @@ class Pair:
         ours = replace(entry, operation=stored.named_by(entry.operation))
         self.secondary.site.do(Replicate(source.region, record.applied, (ours,), entry.index))
 
-    async def catch_up(self) -> None:
-        """Run replication and backfill for a while, as the daemons do."""
-        async with pulling(self.world), trio.open_nursery() as nursery:
-            for region, other in ((self.secondary, self.primary), (self.primary, self.secondary)):
-                nursery.start_soon(Backfiller(region.source(other.site.region)).run)
-            await trio.sleep(10)
-            nursery.cancel_scope.cancel()
-
     async def resync_with(
         self, meanwhile: Callable[[], Awaitable[None]], exporter: DivergentExporter | None = None
     ) -> None:
@@ -107,7 +98,7 @@ class Pair:
                 return SyncAnswer(resync_source.next_page(snapshot, request.wanted)), b""
             if isinstance(request, FetchFiles):
                 await meanwhile()
-            return await source.calls.request(region, request, seconds)
+            return await self.secondary.request(region, request, seconds)
 
         slow = attrs.evolve(source, calls=cast("RegionCalls", SimpleNamespace(request=send)))
         await ResyncClient(slow, exporter or AsyncMock(), AsyncMock(return_value=None)).run()

@@ -35,13 +35,18 @@ from dwd.statemachine.schema.commands import (
 )
 from dwd.storage.files.reader import SalvagingReader
 from dwd.storage.metadata.read_views import ReadViews
+from dwd.wire.peer_checks import check_region_request
+from dwd.wire.peer_messages import encode_peer
 from dwd.wire.region_messages import (
     AskFeed,
     FetchFiles,
+    decode_region_request,
 )
 from tests.unit.fixtures.lone_hooks import proceed
+from tests.unit.geo.feed_ends import FeedEnd, supervise
 from tests.unit.geo.replication.region_pair import Pair
-from tests.unit.statemachine.geo.sites import copy_of, cursor, ship
+from tests.unit.statemachine.geo.promotion import promote, record
+from tests.unit.statemachine.geo.sites import copy_of, cursor, ship, ship_without_data, synced_sites
 from tests.unit.statemachine.volume import STEP_NS
 from tests.unit.storage.maintenance.core.compaction import plan_inline
 
@@ -56,7 +61,7 @@ async def test_unfetchable_data_of_a_removed_file_is_missing_and_not_zeros(
     pair.primary.site.do(Unlink(ROOT, b"f"))
     pair.primary.site.do(Reap((pair.file,)))
     pair.lose_garbage_segments(cause)
-    await pair.catch_up()
+    await supervise(pair.secondary, seconds=10)
     assert await pair.seen() == b"????"  # as read through a handle that is still open
     pair.secondary.site.do(Reap((pair.file,)))
     assert not missing_data.has_missing(pair.secondary.site.state, pair.file)
@@ -72,7 +77,7 @@ async def test_later_data_is_not_visible_before_its_command_is_applied(cause: st
     await pair.pull_next_entry()
     assert await pair.seen() == b"????"
     assert not plan_inline(pair.secondary.site.state, Protection(1, 0)).moves
-    await pair.catch_up()
+    await supervise(pair.secondary, seconds=10)
     assert await pair.seen() == b"WXYZ"
 
 
@@ -86,7 +91,7 @@ async def test_missing_data_that_no_later_command_overwrites_is_backfilled(autoj
     await pair.pull_next_entry()
     await Backfiller(pair.secondary.source(pair.primary.site.region)).repair()
     assert await pair.seen() == b"????"
-    await pair.catch_up()
+    await supervise(pair.secondary, seconds=10)
     assert await pair.seen() == b"abYZ"
 
 
@@ -104,7 +109,7 @@ async def test_a_full_resync_exposes_neither_later_data_nor_zeros(autojump_clock
 
     await pair.resync_with(change)
     assert await pair.seen() == b"ab\0????"
-    await pair.catch_up()
+    await supervise(pair.secondary, seconds=10)
     assert await pair.seen() == b"ab\0XY"
 
 
@@ -123,11 +128,7 @@ async def test_an_active_active_file_is_backfilled_only_once_it_is_stable(autoju
     await Backfiller(pair.secondary.source(pair.primary.site.region)).repair()
     assert await pair.seen() == b"????"
     pair.secondary.site.write(pair.file, 3, b"Z")
-    async with trio.open_nursery() as nursery:
-        for region in (pair.primary, pair.secondary):
-            nursery.start_soon(region.replication_supervisor().run)
-        await trio.sleep(30)
-        nursery.cancel_scope.cancel()
+    await supervise(pair.primary, pair.secondary)
     assert pair.secondary.site.view() == pair.primary.site.view()
     pair.secondary.site.check()
 
@@ -137,7 +138,7 @@ async def test_a_conflict_keeps_missing_bytes_in_the_version_that_has_them(*, is
     """The change is rolled back and reapplied with its missing ranges, whichever version wins."""
     pair = Pair()
     primary, secondary = pair.primary.site, pair.secondary.site
-    primary.do(replace(shown(pair.primary.realm), mode=RealmMode.ACTIVE_ACTIVE))
+    primary.do(replace(shown(record(primary)), mode=RealmMode.ACTIVE_ACTIVE))
     ship(primary, secondary)
     after, later = cursor(secondary, primary), secondary if is_ours_later else primary
     later.state.volume.clock = max(primary.now, secondary.now) + 5 * STEP_NS
@@ -159,7 +160,7 @@ async def test_a_new_primary_keeps_data_missing_and_reports_it_as_missing(
     pair.write(0, b"WXYZ")
     pair.lose_garbage_segments("no room")
     await pair.pull_next_entry()
-    await pair.secondary.take_over()
+    promote(pair.secondary.site)
     site = pair.secondary.site
     site.write(pair.file, 1, b"1")
     await Backfiller(pair.secondary.source(pair.primary.site.region)).repair()
@@ -197,7 +198,7 @@ async def test_the_only_copy_of_data_is_exported_before_it_is_marked_missing(
     entries = tuple(map(passed, (await old.feed_source.feed(new.site.region, AskFeed(after, 0))).entries))
     new.site.do(Replicate(old.site.region, after, entries, entries[-1].index))
     old.site.do(SetAttributes(pair.file, mode=0o600))
-    await new.take_over()
+    promote(new.site)
     ship(new.site, old.site)
     pair.primary, pair.secondary = new, old
     snapshots = ReadViews(AsyncMock(), lambda: nullcontext(copy_of(old.site.state).store))
@@ -252,3 +253,37 @@ def test_ranges_are_split_around_missing_data() -> None:
         referenced = {at + step for offset, length, at in ranges if at == offset - 10_000 for step in range(length)}
         assert all(at in {NOWHERE, offset - 10_000} for offset, _, at in ranges)
         assert referenced == received if count < 256 else referenced < received
+
+
+async def test_backfill_from_a_third_region_never_returns_another_version(autojump_clock: MockClock) -> None:
+    """It returns neither data from before the write nor data from after it."""
+    primary, whole, short = synced_sites()
+    file, repairer = primary.make(b"f").number, Backfiller(FeedEnd(short, FeedEnd(whole)).source(whole.region))
+    primary.write(file, 0, b"old!")
+    ship(primary, whole)
+    primary.write(file, 0, b"abcd")
+    ship_without_data(primary, short)
+    await repairer.repair()
+    assert short.read(file) == b"????"
+    primary.write(file, 2, b"YZ")
+    ship(primary, whole)
+    await repairer.repair()
+    assert short.read(file) == b"????"
+    for site in (short, whole):
+        ship(primary, site)
+    await repairer.repair()
+    assert short.read(file) == b"abYZ"
+
+
+async def test_a_third_region_in_another_epoch_returns_no_data() -> None:
+    """Its copy of the file may have diverged."""
+    primary, whole, short = synced_sites()
+    primary.write(file := primary.make(b"f").number, 0, b"abcd")
+    ship(primary, whole)
+    ship_without_data(primary, short)
+    promote(whole)
+    moment, origin = missing_data.source(short.state, file, whole.region)
+    request = FetchFiles((FileData(file, ((0, 4, 0),)),), 4, moment=moment, origin=origin)
+    assert decode_region_request(encode_peer(request)) == request
+    check_region_request(request)
+    assert (await FeedEnd(whole).feed_source.files(request))[0].lacking == ((0, 4),)

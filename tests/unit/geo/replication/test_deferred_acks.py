@@ -8,7 +8,7 @@ from dwd.geo.replication.deferred_acks import HELD_S, DeferredAcks
 from dwd.model.ids import LogIndex
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.records import RegionRecord
-from tests.unit.geo.region_world import three_sites
+from tests.unit.statemachine.geo.sites import three_sites
 
 
 @pytest.fixture

@@ -8,12 +8,11 @@ from trio.testing import MockClock
 
 from dwd.geo.failover.witness_catchup import WitnessCatchup
 from dwd.model.limits import INLINE_BYTES_MAX, SEGMENT_RANGES_MAX
-from dwd.model.region import GeoLevel
 from dwd.raft.replication import APPEND_BYTES_MAX
 from dwd.statemachine.schema.commands import FileData, StoreData, encode_command
 from dwd.wire.region_messages import FetchSegment, SegmentBytes
-from tests.unit.geo.region_world import pulling, running
-from tests.unit.statemachine.geo.sites import Site, add_region, create_first_region, cursor
+from tests.unit.geo.feed_ends import FeedEnd
+from tests.unit.statemachine.geo.sites import Site, add_region, catch_up_after_joining, create_first_region, cursor
 
 _LARGE_OFFSET = 1 << 33  # offsets from here on take nine bytes
 
@@ -31,15 +30,15 @@ async def test_many_small_inline_writes_stay_within_the_command_size_limit(autoj
     """An application made many small scattered writes while the other region was offline."""
     site = create_first_region()
     two = add_region("two", [site])
-    async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world:
-        _disable_history(site, two)
-        size = INLINE_BYTES_MAX // SEGMENT_RANGES_MAX
-        pieces = tuple((_LARGE_OFFSET + 2 * size * at, bytes(size)) for at in range(SEGMENT_RANGES_MAX))
-        for name in range(19):
-            site.do(StoreData(None, (FileData(site.make(b"%d" % name).number, (), pieces),)))
-        vars(world.regions[two.region].metadata)["catch_up"] = partial(trio.sleep, 0.5)  # lets more replies accumulate
-        async with pulling(world):
-            await trio.sleep(30)
+    catch_up_after_joining(site, two)
+    end = FeedEnd(two, FeedEnd(site))
+    _disable_history(site, two)
+    size = INLINE_BYTES_MAX // SEGMENT_RANGES_MAX
+    pieces = tuple((_LARGE_OFFSET + 2 * size * at, bytes(size)) for at in range(SEGMENT_RANGES_MAX))
+    for name in range(19):
+        site.do(StoreData(None, (FileData(site.make(b"%d" % name).number, (), pieces),)))
+    vars(end.metadata)["catch_up"] = partial(trio.sleep, 0.5)  # lets more replies accumulate
+    await end.pull(30)
     assert two.state.volume.inline_bytes == site.state.volume.inline_bytes
     assert _max_command_bytes(two) <= APPEND_BYTES_MAX
 
@@ -51,20 +50,20 @@ async def test_missing_ranges_count_toward_the_command_size_limit(
     lacking = tuple((2 * at, 1) for at in range(256))
     site = create_first_region()
     two = add_region("two", [site])
-    async with running(site, two, level=GeoLevel.LOCAL, voters=()) as world:
-        _disable_history(site, two)
-        number, primary = site.make(b"file").number, world.regions[site.region]
-        for at in range(200):
-            site.write(number, _LARGE_OFFSET + 512 * at, bytes(512))
+    catch_up_after_joining(site, two)
+    end = FeedEnd(two, FeedEnd(site))
+    _disable_history(site, two)
+    number, primary = site.make(b"file").number, end.sources[0]
+    for at in range(200):
+        site.write(number, _LARGE_OFFSET + 512 * at, bytes(512))
 
-        async def segment(request: FetchSegment) -> tuple[SegmentBytes, bytes]:
-            await trio.sleep(1 if request.index == first else 0)  # so all are logged at once
-            return SegmentBytes(0, lacking), bytes(512)
+    async def segment(request: FetchSegment) -> tuple[SegmentBytes, bytes]:
+        await trio.sleep(1 if request.index == first else 0)  # so all are logged at once
+        return SegmentBytes(0, lacking), bytes(512)
 
-        first = len(site.log) - 199
-        monkeypatch.setattr(primary.feed_source, "segment", segment)
-        async with pulling(world):
-            await trio.sleep(3)
+    first = len(site.log) - 199
+    monkeypatch.setattr(primary.feed_source, "segment", segment)
+    await end.pull(3)
     assert cursor(two, site) >= first + 199
     assert _max_command_bytes(two) <= APPEND_BYTES_MAX
 
@@ -74,19 +73,15 @@ async def test_catch_up_from_a_witness_stays_within_the_command_size_limit(autoj
     site = create_first_region()
     two = add_region("two", [site])
     witness = add_region("three", [site, two], witness=True)
-    async with running(site, two, witness, level=GeoLevel.LOCAL, voters=()) as world:
-        _disable_history(site, two, witness)
-        ranges = tuple((_LARGE_OFFSET + 2 * at, 1, at) for at in range(SEGMENT_RANGES_MAX))
-        for name in range(13):
-            site.do(StoreData(site.segment(bytes(len(ranges))), (FileData(site.make(b"%d" % name).number, ranges),)))
-        site.make(b"last")
-        world.lost = {two.region}
-        async with pulling(world):
-            await trio.sleep(1)
-        world.lost = {site.region}
-        successor = world.regions[two.region]
-        await WitnessCatchup(successor.metadata, successor.calls, site.region).inherit(
-            [witness.region], include_passable=True
-        )
+    for other in (two, witness):
+        catch_up_after_joining(site, other)
+    _disable_history(site, two, witness)
+    ranges = tuple((_LARGE_OFFSET + 2 * at, 1, at) for at in range(SEGMENT_RANGES_MAX))
+    for name in range(13):
+        site.do(StoreData(site.segment(bytes(len(ranges))), (FileData(site.make(b"%d" % name).number, ranges),)))
+    site.make(b"last")
+    await FeedEnd(witness, FeedEnd(site)).pull(1)
+    successor = FeedEnd(two, FeedEnd(witness))
+    await WitnessCatchup(successor.metadata, successor, site.region).inherit([witness.region], include_passable=True)
     assert two.find(b"last") is not None
     assert _max_command_bytes(two) <= APPEND_BYTES_MAX

@@ -1,39 +1,35 @@
 """Two data regions and a witness, with one data region lost: one case per row of the table in the manual."""
 
+import stat
 from itertools import permutations
 from pathlib import Path
 from typing import Final
+from unittest.mock import Mock, patch
 
 import pytest
-import trio
 from msgspec.structs import replace
-from trio.testing import MockClock
 
-from dwd.geo.core.divergence import to_keep
 from dwd.geo.failover.witness_catchup import WitnessCatchup
-from dwd.geo.replication.backfill import Backfiller
-from dwd.geo.replication.write_quorum import WriteQuorum
+from dwd.geo.replication import write_quorum
 from dwd.model.errors import Unreachable
-from dwd.model.ids import ROOT
 from dwd.model.region import DATA_UNCONFIRMED, GeoLevel
 from dwd.statemachine.geo import primary_change, witness_log
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import FileData, Replicate, SetAttributes, StoreData
-from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import Acked
-from dwd.statemachine.schema.state import State
-from tests.unit.geo.groups import settings_of
-from tests.unit.geo.region_world import TrioClock
-from tests.unit.geo.replication.lost_secondary import secondary_lost, write_file
-from tests.unit.statemachine.geo.sites import cursor, ship
+from tests.cluster.simulated import in_background
+from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.nodes import wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import hang, lose, part, restore_links, settle, start_regions
 
 _DOCUMENT: Final = Path(__file__).parents[4] / "docs/concepts/geo-replication.md"
+NEAR, FAR = "/local/near", "/far"  # at level local, and at level quorum
 _WRITES: Final = {  # the file, and the offset
-    "at level eventual or local": (b"near", 0),
-    "at level quorum, where the file had no data": (b"far", 3),
-    "at level quorum, over existing data": (b"far", 0),
+    "at level eventual or local": (NEAR, 0),
+    "at level quorum, where the file had no data": (FAR, 3),
+    "at level quorum, over existing data": (FAR, 0),
 }
 
 
@@ -43,287 +39,292 @@ def table_rows() -> list[tuple[str, ...]]:
     return [tuple(row) for row in rows if len(row) == 4 and row[0] in _WRITES]
 
 
+def _secondary_lost(*, fails_over=True):
+    """Start the regions with both files replicated, and then lose the secondary."""
+    regions = primary, other, _ = start_regions("east", "west", "witness", level="quorum")
+    assert primary.make("/local", stat.S_IFDIR)
+    primary.dwd("geo level", "/local", "local")
+    if fails_over:
+        primary.dwd("geo failover", "/", "on")
+    assert all(primary.make(path) and primary.write(path, b"old") for path in (NEAR, FAR))
+    settle(*regions)
+    lose(other)
+    return regions
+
+
+def _fail_over(primary, other):
+    lose(primary)
+    wait_until(lambda: other.holds, "the secondary is elected", 60)
+
+
+def _catch_up(other, primary, witness):
+    lose(primary)
+    wait_until(lambda: not other.row_of(witness)["problem"], "the witness is reachable")
+    catchup = WitnessCatchup(other.metadata, other.geo.profiles, primary.id)
+    other.run(lambda: catchup.inherit([witness.id], include_passable=True))
+
+
+def _fsync(region, path=None):
+    """Wait as an fsync without data does, or as syncfs does if there is no path. Raises Unreachable."""
+    levels = region.geo.levels
+    region.run(*((levels.confirm, region.find(path)) if path else (levels.confirm_all,)))
+
+
 def test_the_table_has_a_row_for_every_kind_of_write() -> None:
     """Rewording the table must not leave a case untested."""
     assert [row[0] for row in table_rows()] == list(_WRITES)
 
 
-@pytest.mark.parametrize(("write", "write_outcome", "other_changes", "content_after_failover"), table_rows())
-async def test_writes_behave_as_the_table_documents(
-    write: str, write_outcome: str, other_changes: str, content_after_failover: str, autojump_clock: MockClock
-) -> None:
+@pytest.mark.parametrize(
+    ("write", "write_outcome", "other_changes", "after_failover"),
+    [pytest.param(*row, marks=() if "had no data" in row[0] else pytest.mark.long) for row in table_rows()],
+)
+@simulated
+def test_writes_behave_as_the_table_documents(write, write_outcome, other_changes, after_failover):
     """The secondary then returns, and the primary is lost before it catches up. No acknowledged change is lost."""
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        name, offset = _WRITES[write]
-        assert await write_file(primary, files[name], offset, b"NEW") == (write_outcome == "is acknowledged")
-        small = StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),))
-        assert await primary.make(b"named") == await primary.change(small) == (other_changes == "continue")
-        world.lost = {primary.site.region}
-        await trio.sleep(60)
-        assert other.holds
-        assert (other.site.find(b"named") is not None) == (other_changes == "continue")
-        assert other.site.read(files[b"far"], 0, 3) == b"old"
-        assert other.site.read(files[b"far"], 6) == (b"!" if other_changes == "continue" else b"")
-        assert (
-            other.site.read(files[name], offset, 3) == {"missing": b"???", "unchanged": b"old"}[content_after_failover]
-        )
-        other.site.check()
-        await trio.sleep(1)
-        world.lost.clear()
-        await Backfiller(other.source(primary.site.region)).repair()
-        assert (
-            other.site.read(files[name], offset, 3) == {"missing": b"NEW", "unchanged": b"old"}[content_after_failover]
-        )
+    (primary, other, _), (path, offset), continues = _secondary_lost(), _WRITES[write], other_changes == "continue"
+    assert primary.write(path, b"NEW", offset) == (write_outcome == "is acknowledged")
+    assert primary.make("/named") == primary.write_inline(FAR, b"!", 6) == continues
+    _fail_over(primary, other)
+    assert bool(other.find("/named")) == continues
+    assert (other.read(FAR)[:3], other.read(FAR)[6:]) == (b"old", b"!" * continues)
+    assert other.read(path)[offset:][:3] == {"missing": b"???", "unchanged": b"old"}[after_failover]
+    restore_links()
+    settle(primary, other)
+    expected = {"missing": b"NEW", "unchanged": b"old"}[after_failover]
+    wait_until(lambda: other.read(path)[offset:][:3] == expected, "the old primary has supplied missing data")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("write", "other_changes"), [row[::2] for row in table_rows()])
-async def test_the_table_holds_after_a_restart(write: str, other_changes: str, autojump_clock: MockClock) -> None:
+@simulated
+def test_the_table_holds_after_a_restart(write, other_changes):
     """The writes that block other changes are recovered from the outbox."""
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary, (name, offset) = next(iter(world.regions.values())), _WRITES[write]
-        primary.site.write(files[name], offset, b"NEW")
-        primary.levels = WriteQuorum(primary.site.state, TrioClock(), is_alone=lambda: True)
-        assert await primary.make(b"named") == (other_changes == "continue")
+    (primary, *_), (path, offset) = _secondary_lost(fails_over=False), _WRITES[write]
+    primary.begin_write(path, b"NEW", offset)
+    primary.restart()
+    assert primary.make("/named") == (other_changes == "continue")
 
 
-async def test_catch_up_passes_more_writes_than_fit_in_one_reply(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+@pytest.mark.long
+@simulated
+def test_catch_up_passes_more_writes_than_fit_in_one_reply():
     """An acknowledged change follows those writes."""
-    monkeypatch.setattr(witness_log, "_HANDOVER_ROWS_MAX", 2)
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        for offset in range(5):
-            assert await write_file(primary, files[b"near"], offset, b"N")
-        assert await primary.make(b"named")
-        world.lost = {primary.site.region}
-        await trio.sleep(60)
-        assert other.holds
-        assert other.site.find(b"named") is not None
+    witness_log._HANDOVER_ROWS_MAX = 2
+    primary, other, _ = _secondary_lost()
+    assert all(primary.write(NEAR, b"N", offset) for offset in range(5))
+    assert primary.make("/named")
+    _fail_over(primary, other)
+    assert other.find("/named")
 
 
-async def test_passed_data_is_not_acknowledged_in_a_later_epoch(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_passed_data_is_not_acknowledged_in_a_later_epoch():
     """The secondary passed the write without its data and lost the election, so its ack does not cover the data."""
-    async with secondary_lost(fails_over=False) as (world, files), trio.open_nursery() as nursery:
-        primary, other, witness = world.regions.values()
-
-        async def pass_the_write() -> None:
-            await trio.sleep(1)
-            assert await primary.make(b"named")
-            world.lost = {primary.site.region}
-            await WitnessCatchup(other.metadata, other.calls, primary.site.region).inherit(
-                [witness.site.region], include_passable=True
-            )
-            region_rows.put_realm(primary.site.state, replace(primary.realm, epoch=3))
-            await primary.metadata.perform(Acked(other.site.region, cursor(other.site, primary.site)))
-
-        nursery.start_soon(pass_the_write)
-        assert not await write_file(primary, files[b"far"], 3, b"NEW")
+    primary, other, witness = _secondary_lost(fails_over=False)
+    is_acknowledged = in_background(primary.write, FAR, b"NEW", 3)
+    sleep(1)
+    assert primary.make("/named")
+    _catch_up(other, primary, witness)
+    primary.alter_realm(epoch=3)
+    assert primary.geo.levels._wakeup.statistics().tasks_waiting
+    primary.perform(Acked(other.id, other.record_of(primary).applied))
+    assert not is_acknowledged()
 
 
-async def test_a_trailing_unacknowledged_write_is_not_taken_from_the_witness(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_a_trailing_unacknowledged_write_is_reported_by_fsync_and_not_taken_from_the_witness():
     """No later change was acknowledged, so the file stays intact."""
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        assert not await write_file(primary, files[b"far"], 3, b"NEW")
-        world.lost = {primary.site.region}
-        await trio.sleep(60)
-        assert other.holds
-        assert other.site.read(files[b"far"]) == b"old"
+    primary, other, _ = _secondary_lost()
+    assert not primary.write(FAR, b"NEW", 3)
+    with pytest.raises(Unreachable, match=DATA_UNCONFIRMED):
+        _fsync(primary, FAR)
+    _fail_over(primary, other)
+    assert other.read(FAR) == b"old"
 
 
-async def test_a_region_cut_off_only_from_the_primary_passes_no_writes(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_a_region_cut_off_only_from_the_primary_passes_no_writes():
     """It reaches the witness but cannot win an election, so its acks must still mean that it has the data."""
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        world.part(primary.site.region, other.site.region)
-        world.lost.clear()
-        assert await write_file(primary, files[b"near"], 0, b"NEW")
-        assert await primary.make(b"named")
-        await trio.sleep(60)
-        assert other.site.read(files[b"near"]) == b"old"
+    primary, other, _ = _secondary_lost()
+    restore_links()
+    part(primary, other)
+    assert primary.write(NEAR, b"NEW")
+    assert primary.make("/named")
+    sleep(60)
+    assert other.read(NEAR) == b"old"
 
 
-async def test_a_manually_promoted_region_catches_up_from_the_witness(autojump_clock: MockClock) -> None:
-    """The report warns that data is missing."""
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary, other, _ = world.regions.values()
-        assert await write_file(primary, files[b"near"], 0, b"NEW")
-        assert await primary.make(b"named")
-        world.lost = {primary.site.region}
-        catchup, before = WitnessCatchup(other.metadata, other.calls, primary.site.region), other.site.rows()
-        predicted = await catchup.would_reach(world.regions)
-        await settings_of(other.site, other.calls).promote("", "", force=False, dry_run=True)
-        assert other.site.rows() == before
-        report = await settings_of(other.site, other.calls).promote("", "", force=False, dry_run=False)
-        assert predicted == dict(primary_change.seen(other.site.state))[primary.site.region]
-        assert other.site.find(b"named", ROOT) is not None
-        assert "`dwd fsck` lists the files" in report.warning
+@pytest.mark.long
+@simulated
+def test_a_manually_promoted_region_catches_up_from_the_witness():
+    """The report warns that data is missing. A dry run predicts the position, and changes nothing."""
+    primary, other, witness = _secondary_lost(fails_over=False)
+    assert primary.write(NEAR, b"NEW")
+    assert primary.make("/named")
+    lose(primary)
+    predicted = other.run(WitnessCatchup(other.metadata, other.geo.profiles, primary.id).would_reach, [witness.id])
+    other.dwd("region promote", "--dry-run")
+    assert (other.find("/named"), other.realm.primary) == (None, primary.id)
+    assert "`dwd fsck` lists the files" in other.dwd("region promote")["warning"]
+    assert predicted == dict(other.run(primary_change.seen, other.state))[primary.id]
+    assert other.find("/named")
 
 
-async def test_the_old_primary_exports_a_file_whose_data_the_new_one_lacks(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_the_old_primary_exports_a_file_whose_data_the_new_one_lacks():
     """Its only unreplicated change is the mode, but a full resync will replace the file with the new primary's."""
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        assert not await write_file(primary, files[b"far"], 3, b"NEW")
-        assert await primary.make(b"named")
-        world.lost = {primary.site.region}
-        assert not await primary.change(SetAttributes(files[b"far"], mode=0o600))
-        await trio.sleep(60)
-        ship(other.site, primary.site)
-        assert to_keep(primary.site.state, primary.realm) == {files[b"far"]}
+    primary, other, _ = _secondary_lost()
+    primary.begin_write(FAR, b"NEW", 3)
+    assert primary.make("/named")
+    lose(primary)
+    primary.perform(SetAttributes(primary.find(FAR), mode=0o600))
+    _fail_over(primary, other)
+    restore_links()
+    (copy,) = wait_until(lambda: list(primary.nodes[0].data.glob("unshipped/*/far")), "the file is exported")
+    assert copy.read_bytes() == b"oldNEW"
 
 
-async def test_an_older_witness_does_not_acknowledge_changes_after_a_write(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+@pytest.mark.long
+@simulated
+def test_an_older_witness_does_not_acknowledge_changes_after_a_write():
     """It would vote for a primary that lacks the changes after the write."""
-    monkeypatch.setattr(witness_log, "all_apply_as", lambda *_: False)
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary = next(iter(world.regions.values()))
-        assert await primary.make(b"before")
-        assert await write_file(primary, files[b"near"], 0, b"NEW")
-        assert not await primary.make(b"behind")
-        world.lost.clear()
-        assert await primary.make(b"again")
+    witness_log.all_apply_as = lambda *_: False
+    primary, *_ = _secondary_lost(fails_over=False)
+    assert primary.make("/before")
+    assert primary.write(NEAR, b"NEW")
+    assert not primary.make("/behind")
+    restore_links()
+    assert primary.make("/again")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_replayed", [False, True])
-async def test_an_upgraded_witness_counts_as_older_until_old_entries_are_gone(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_replayed: bool
-) -> None:
+@simulated
+def test_an_upgraded_witness_counts_as_older_until_old_entries_are_gone(is_replayed):
     """In entries from before the upgrade, it treats a write as not passable and would vote accordingly."""
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary, other, witness = world.regions.values()
-        keep = witness_log.keep
+    (primary, other, witness), keep = _secondary_lost(fails_over=False), witness_log.keep
 
-        def keep_as_older_version(state: State, origin: RegionRecord, op: Replicate) -> Done:
-            entries = tuple(replace(shipped, passable=False) for shipped in op.entries)
-            done = keep(state, origin, Replicate(op.region, op.after, entries, op.upto, op.everywhere))
-            now = region_rows.find_region(state, origin.id)
-            assert now is not None
-            region_rows.put_region(state, now if is_replayed else replace(now, marks=now.marks[:1]))
-            return done
+    def keep_as_older_version(state, origin, op):
+        entries = tuple(replace(shipped, passable=False) for shipped in op.entries)
+        done = keep(state, origin, Replicate(op.region, op.after, entries, op.upto, op.everywhere))
+        now = region_rows.find_region(state, origin.id)
+        region_rows.put_region(state, now if is_replayed else replace(now, marks=now.marks[:1]))
+        return done
 
-        with monkeypatch.context() as older:
-            older.setattr(witness_log, "keep", keep_as_older_version)
-            older.setattr(witness_log, "all_apply_as", lambda *_: is_replayed)
-            assert await write_file(primary, files[b"near"], 0, b"NEW")
-            await trio.sleep(5)
-        assert not await primary.make(b"behind")
-        world.lost.clear()
-        assert await primary.make(b"again")
-        await trio.sleep(10)
-        world.lost = {other.site.region}
-        assert await write_file(primary, files[b"near"], 0, b"new")
-        assert await primary.make(b"named")
-        world.lost = {primary.site.region}
-        await WitnessCatchup(other.metadata, other.calls, primary.site.region).inherit(
-            [witness.site.region], include_passable=True
-        )
-        assert other.site.find(b"named") is not None
+    with patch.multiple(witness_log, keep=keep_as_older_version, all_apply_as=lambda *_: is_replayed):
+        assert primary.write(NEAR, b"NEW")
+        sleep(5)
+    assert not primary.make("/behind")
+    restore_links()
+    assert primary.make("/again")
+    sleep(15)
+    lose(other)
+    assert primary.write(NEAR, b"new")
+    assert primary.make("/named")
+    _catch_up(other, primary, witness)
+    assert other.find("/named")
 
 
-async def test_a_witness_honors_its_acks_while_a_node_joins_it(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
-) -> None:
+@pytest.mark.long
+@simulated
+def test_a_witness_honors_its_acks_while_a_node_joins_it():
     """The version of a node that has never started is unknown."""
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        assert await write_file(primary, files[b"near"], 0, b"NEW")
-        assert await primary.make(b"named")
-        monkeypatch.setattr(witness_log, "all_apply_as", lambda *_: False)
-        assert await write_file(primary, files[b"near"], 0, b"new")
-        await trio.sleep(1)
-        world.lost = {primary.site.region}
-        await trio.sleep(60)
-        assert other.holds
-        assert other.site.find(b"named") is not None
+    primary, other, _ = _secondary_lost()
+    assert primary.write(NEAR, b"NEW")
+    assert primary.make("/named")
+    witness_log.all_apply_as = lambda *_: False
+    assert primary.write(NEAR, b"new")
+    sleep(1)
+    _fail_over(primary, other)
+    assert other.find("/named")
 
 
-async def test_a_node_restored_from_a_snapshot_knows_the_blocking_writes(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_a_node_restored_from_a_snapshot_knows_the_blocking_writes():
     """It gets no notification of those commands."""
-    async with secondary_lost() as (world, files):
-        primary = next(iter(world.regions.values()))
-        assert await primary.make(b"before")
-        primary.site.write(files[b"far"], 0, b"NEW")
-        assert not await primary.make(b"behind")
+    primary, *_ = _secondary_lost()
+    assert primary.make("/before")
+    with patch.multiple(write_quorum.WriteQuorum, _track=Mock(), _is_blocking_write=Mock(return_value=False)):
+        primary.begin_write(FAR, b"NEW")
+    assert not primary.make("/behind")
 
 
-async def test_a_write_to_files_of_two_realms_waits_for_both(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_a_write_to_files_of_two_realms_waits_for_both():
     """The stricter level applies, whichever realm has it."""
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary = next(iter(world.regions.values()))
-        both = StoreData(None, tuple(FileData(number, (), ((0, b"!"),)) for number in files.values()))
-        for levels in permutations((GeoLevel.QUORUM, GeoLevel.STRONG)):
-            for realm, level in zip(list(region_rows.realms(primary.site.state).values()), levels, strict=True):
-                await primary.metadata.perform(replace(shown(realm), level=level))
-            assert not await primary.change(both)
+    primary, *_ = _secondary_lost(fails_over=False)
+    both = StoreData(None, tuple(FileData(primary.find(path), (), ((0, b"!"),)) for path in (NEAR, FAR)))
+    for levels in permutations((GeoLevel.QUORUM, GeoLevel.STRONG)):
+        for realm, level in zip(list(region_rows.realms(primary.state).values()), levels, strict=True):
+            primary.perform(replace(shown(realm), level=level))
+        assert not primary.acknowledges(primary.perform(both))
 
 
-async def test_nothing_is_acknowledged_once_a_new_primary_is_known(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_nothing_is_acknowledged_once_a_new_primary_is_known():
     """This covers a mount that retries, and a promotion that is learned between a change and its quorum wait."""
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        done = await primary.metadata.perform(
-            StoreData(primary.site.segment(b"NEW"), (FileData(files[b"far"], ((3, 3, 0),)),))
-        )
-        assert await primary.make(b"named")
-        world.lost = {primary.site.region}
-        await trio.sleep(60)
-        ship(other.site, primary.site)
-        assert other.site.read(files[b"far"]) == b"old???"
-        assert primary.levels.is_far(done)
-        with pytest.raises(Unreachable, match="another region has become the primary"):
-            await primary.levels.reached(done)
+    primary, other, _ = _secondary_lost()
+    done = primary.begin_write(FAR, b"NEW", 3)
+    assert primary.make("/named")
+    _fail_over(primary, other)
+    assert other.read(FAR) == b"old???"
+    restore_links()
+    wait_until(lambda: primary.realm.primary == other.id, "the old primary knows the new one")
+    assert primary.run(primary.geo.levels.is_far, done)
+    with pytest.raises(Unreachable, match="another region has become the primary"):
+        primary.run(primary.geo.levels.reached, done)
 
 
-async def test_fsync_fails_while_a_failover_could_undo_a_visible_change(autojump_clock: MockClock) -> None:
-    async with secondary_lost() as (world, files):
-        primary, other, _ = world.regions.values()
-        assert await primary.make(b"confirmed")
-        await primary.levels.confirm(ROOT)
-        world.lost = {primary.site.region}
-        assert not await primary.make(b"unconfirmed")
-        await primary.levels.confirm(files[b"near"])
-        with pytest.raises(Unreachable, match="not confirmed"):
-            await primary.levels.confirm(ROOT)
-        assert other.holds
-        ship(other.site, primary.site)
-        with pytest.raises(Unreachable, match="another region"):
-            await primary.levels.confirm(ROOT)
+@pytest.mark.long
+@pytest.mark.parametrize("path", ["/", None], ids=["fsync", "syncfs"])
+@simulated
+def test_a_sync_fails_while_a_failover_could_undo_a_visible_change(path):
+    primary, other, _ = _secondary_lost()
+    assert primary.make("/confirmed")
+    _fsync(primary, path)
+    lose(primary)
+    primary.begin_make("/unconfirmed")
+    _fsync(primary, NEAR)
+    with pytest.raises(Unreachable, match="not confirmed"):
+        _fsync(primary, path)
+    _fail_over(primary, other)
+    with patch("dwd.geo.resync.client.ResyncClient.run", hang):
+        restore_links()
+        wait_until(lambda: primary.realm.primary == other.id, "the old primary knows the new one")
+    with pytest.raises(Unreachable, match="another region"):
+        _fsync(primary, path)
 
 
-async def test_a_write_whose_data_is_unconfirmed_reports_that(autojump_clock: MockClock) -> None:
-    async with secondary_lost() as (world, files):
-        primary, *_ = world.regions.values()
-        assert not await write_file(primary, files[b"far"], 3, b"NEW")
-        with pytest.raises(Unreachable, match=DATA_UNCONFIRMED):
-            await primary.levels.confirm(files[b"far"])
-
-
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(restarts, autojump_clock):
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary, number = next(iter(world.regions.values())), files[b"far"]
-        await primary.levels.confirm(number)
-        assert not await write_file(primary, number, 3, b"NEW")
-        assert await primary.change(StoreData(None, (FileData(number, (), ((6, b"!"),)),)))
-        if restarts:
-            primary.levels = WriteQuorum(primary.site.state, TrioClock(), is_alone=lambda: True)
-        await primary.levels.confirm(ROOT)
+@simulated
+def test_a_later_small_change_does_not_let_fsync_confirm_a_large_write(restarts):
+    primary, *_ = _secondary_lost(fails_over=False)
+    _fsync(primary, FAR)
+    primary.begin_write(FAR, b"NEW", 3)
+    assert primary.write_inline(FAR, b"!", 6)
+    if restarts:
+        primary.restart()
+    _fsync(primary, "/")
+    for path in (FAR, None):
         with pytest.raises(Unreachable, match="store file data"):
-            await primary.levels.confirm(number)
-        with pytest.raises(Unreachable, match="store file data"):
-            await primary.levels.confirm_all()
+            _fsync(primary, path)
 
 
-async def test_writes_at_level_local_do_not_fail_a_sync_at_level_quorum(autojump_clock, monkeypatch):
-    monkeypatch.setattr("dwd.geo.replication.write_quorum._PASSABLE_WRITES_MAX", 0)
-    async with secondary_lost(fails_over=False) as (world, files):
-        primary = next(iter(world.regions.values()))
-        assert await write_file(primary, files[b"near"], 3, b"NEW")
-        assert await primary.change(StoreData(None, (FileData(files[b"far"], (), ((6, b"!"),)),)))
-        await primary.levels.confirm(files[b"far"])
-        await primary.levels.confirm_all()
+@pytest.mark.long
+@simulated
+def test_writes_at_level_local_do_not_fail_a_sync_at_level_quorum():
+    write_quorum._PASSABLE_WRITES_MAX = 0
+    primary, *_ = _secondary_lost(fails_over=False)
+    assert primary.write(NEAR, b"NEW", 3)
+    assert primary.write_inline(FAR, b"!", 6)
+    _fsync(primary, FAR)
+    _fsync(primary)

@@ -1,28 +1,31 @@
 """Each level's behavior under failures: one case per row of the table in docs/concepts/geo-replication.md."""
 
+import errno
 import stat
 from pathlib import Path
 from typing import Final
 
 import pytest
-import trio
 from msgspec.structs import replace
-from trio.testing import MockClock
 
 from dwd.geo.replication import feed_server
-from dwd.model.errors import Unreachable
-from dwd.model.ids import InodeNumber
-from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget, RealmMode
+from dwd.geo.replication.write_quorum import WriteQuorum
+from dwd.model.region import ROOT_REALM, GeoLevel, LagTarget
 from dwd.statemachine.geo.realms import next_realm, shown
 from dwd.statemachine.schema import region_rows
-from dwd.statemachine.schema.commands import FileData, MakeNode
-from dwd.statemachine.schema.outcomes import Done
-from dwd.statemachine.schema.region_commands import PutRealm
-from tests.unit.geo.region_world import Region, World, following, pulling, running, three_sites
-from tests.unit.statemachine.geo.sites import Site, add_region, create_first_region, cursor
+from dwd.statemachine.schema.commands import FileData
+from tests.cluster.simulated import in_background
+from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.nodes import wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.storage_node import TrioClock
+from tests.unit.geo.daemons import lose, part, restore_links, settle, start_regions, without_calls
+from tests.unit.statemachine.geo.sites import ship, synced_sites
 
 _DOCUMENT: Final = Path(__file__).parents[4] / "docs/concepts/geo-replication.md"
 _LOST: Final = ("another region", "the link to another region", "the primary")
+_DATA: Final = bytes(range(250)) * 800
+_DEFAULT_ROWS: Final = {("quorum", "the primary"), ("strong", "the link to another region")}
 
 
 def table_rows() -> list[tuple[str, ...]]:
@@ -35,139 +38,113 @@ def test_the_table_has_a_row_for_every_level_and_failure() -> None:
     assert [row[:2] for row in table_rows()] == [(level.label, lost) for level in GeoLevel for lost in _LOST]
 
 
-@pytest.mark.parametrize(("level", "lost", "changes", "acknowledged"), [row[:4] for row in table_rows()])
-async def test_writes_behave_as_the_table_documents(
-    level: str, lost: str, changes: str, acknowledged: str, autojump_clock: MockClock
-) -> None:
-    """Check whether a change is acknowledged, and whether it survives the loss of the primary."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    three = add_region("three", [site, two])
-    sites = site, two, three
-    async with running(*sites, level=GeoLevel[level.upper()], voters=()) as world, following(world, *sites):
-        primary = world.regions[site.region]
-        assert await _is_acknowledged(primary, b"before")
-        if lost == "the primary":
-            await _lose_the_primary(world, primary, (two, three), acknowledged)
-            return
-        if lost == "another region":
-            world.lost.add(three.region)
-        else:
-            world.part(site.region, three.region)
-        assert await _is_acknowledged(primary, b"after") == (changes == "continue")
-        assert acknowledged == "kept"
-        assert site.find(b"before") is not None
+def _outcome(function, *arguments) -> str:
+    try:
+        function(*arguments)
+    except OSError as error:
+        return "stop" if error.errno in {errno.EIO, errno.EROFS} else str(error)
+    return "continue"
 
 
-@pytest.mark.parametrize(("level", "lost", "reads"), [(*row[:2], row[4]) for row in table_rows()])
-async def test_reads_behave_as_the_table_documents(
-    level: str, lost: str, reads: str, autojump_clock: MockClock
-) -> None:
-    """Check every surviving region."""
-    async with running(*three_sites(), level=GeoLevel[level.upper()], voters=()) as world, pulling(world):
-        region, _, three = world.regions
-        assert await world.regions[region].make(b"before")
-        await trio.sleep(1)
-        if lost == "the link to another region":
-            world.part(region, three)
-        else:
-            world.lost.add(region if lost == "the primary" else three)
-        for left in world.regions.keys() - world.lost:
-            assert await world.regions[left].read() == {"continue": {b"before"}, "stop": None}[reads]
+@pytest.mark.parametrize(
+    ("level", "lost", "changes", "acknowledged", "reads"),
+    [pytest.param(*row, marks=() if row[:2] in _DEFAULT_ROWS else pytest.mark.long) for row in table_rows()],
+)
+@simulated
+def test_writes_and_reads_behave_as_the_table_documents(level, lost, changes, acknowledged, reads):
+    """The primary is lost right after an acknowledgment, while one region does not get its changes."""
+    regions = primary, _, third = start_regions("east", "west", "south", level=level)
+    primary.mount.write_file("/before", _DATA)
+    settle(*regions)
+    assert all(region.mount.exists("/before") for region in regions)
+    left = [region for region in regions if region is not {"another region": third, "the primary": primary}.get(lost)]
+    if lost == "the primary":
+        part(primary, third)
+        last = "/last" if primary.make("/last") else "/before"
+        lose(primary)
+        assert any(region.find(last) for region in left) == (acknowledged == "kept")
+    elif lost == "another region":
+        lose(third)
+    else:
+        part(primary, third)
+    readers = [in_background(_outcome, region.mount.read_file, "/before") for region in left]
+    assert {reader() for reader in readers} == {reads}
+    assert _outcome(left[0].mount.write_file, "/after", _DATA) == changes
+    restore_links()
+    settle(*regions)
+    assert third.mount.read_file("/before") == _DATA
+    assert changes == "stop" or third.mount.read_file("/after") == _DATA
 
 
 @pytest.mark.parametrize("level", GeoLevel)
-async def test_the_leaders_disk_suffices_only_at_level_eventual(level: GeoLevel, autojump_clock: MockClock) -> None:
+def test_the_leaders_disk_suffices_only_at_level_eventual(level: GeoLevel) -> None:
     """It does not if the write would be refused, or while the lag limit throttles changes."""
-    async with running(*three_sites(), level=level, voters=()) as world:
-        primary, other, _ = world.regions.values()
-        async with pulling(world):
-            files = [FileData(primary.site.make(b"file").number, mtime=1)]
-            await trio.sleep(1)
-        assert primary.levels.is_eventual(files) == (level is GeoLevel.EVENTUAL)
-        assert other.site.find(b"file") is not None
-        assert not other.levels.is_eventual(files)
-        assert not primary.levels.is_eventual([*files, FileData(primary.site.next_number, mtime=1)])
-        primary.levels.target = LagTarget(0, is_bound=True)
-        for name in (b"unshipped", b"later"):
-            primary.site.make(name)
-        assert not primary.levels.is_eventual(files)
+    primary, other, _ = synced_sites()
+    primary.do(replace(shown(region_rows.realms(primary.state)[ROOT_REALM]), level=level))
+    files = [FileData(primary.make(b"file").number, mtime=1)]
+    ship(primary, other)
+    here, there = (WriteQuorum(site.state, TrioClock(), is_alone=lambda: True) for site in (primary, other))
+    assert here.is_eventual(files) == (level is GeoLevel.EVENTUAL)
+    assert not there.is_eventual(files)
+    assert not here.is_eventual([*files, FileData(primary.next_number, mtime=1)])
+    here.target = LagTarget(0, is_bound=True)
+    for name in (b"unshipped", b"later"):
+        primary.make(name)
+    assert not here.is_eventual(files)
 
 
-async def test_the_level_applies_in_every_region_that_writes(autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@simulated
+def test_the_level_applies_in_every_region_that_writes():
     """This includes the secondary regions of an active-active realm."""
-    site = create_first_region()
-    two = add_region("two", [site])
-    site.do(replace(shown(region_rows.realms(site.state)[ROOT_REALM]), mode=RealmMode.ACTIVE_ACTIVE))
-    async with running(site, two, voters=()) as world:
-        assert not await _is_acknowledged(world.regions[two.region], b"only here")
-        async with following(world, two, site):
-            assert await _is_acknowledged(world.regions[two.region], b"in both")
+    primary, other = start_regions("east", "west", level="quorum")
+    primary.dwd("geo mode", "/", "active-active")
+    settle(primary, other)
+    lose(primary)
+    assert not other.make("/only here")
+    restore_links()
+    assert other.make("/in both")
 
 
-@pytest.mark.parametrize("level", [GeoLevel.QUORUM, GeoLevel.STRONG])
-async def test_a_manually_replaced_primary_acknowledges_nothing(level: GeoLevel, autojump_clock: MockClock) -> None:
+@pytest.mark.long
+@pytest.mark.parametrize("level", ["quorum", "strong"])
+@simulated
+def test_a_manually_replaced_primary_acknowledges_nothing(level):
     """The other regions reconnect before it learns of the promotion. They fetch its changes and discard them."""
-    async with running(*three_sites(), level=level, voters=()) as world, pulling(world):
-        old, new, third = world.regions.values()
-        assert await old.make(b"before")
-        world.lost.add(old.site.region)
-        await new.take_over()
-        await trio.sleep(1)
-        world.cut |= {(old.site.region, other.site.region) for other in (new, third)}
-        world.lost.clear()
-        assert not await old.make(b"stray")
-        assert cursor(new.site, old.site) > new.realm.forked
-        assert new.site.find(b"stray") is None
+    old, new, third = start_regions("east", "west", "south", level=level)
+    assert old.make("/before")
+    with without_calls((old, new), (old, third)):
+        lose(old)
+        new.dwd("region promote", "--force")
+        sleep(20)  # until the pending feed requests have ended
+        stray = old.begin_make("/stray")
+        restore_links()
+        assert not old.acknowledges(stray)
+        wait_until(lambda: new.record_of(old).applied > new.realm.forked, "the change is fetched", 30)
+    assert new.find("/stray") is None
 
 
-def _realm_of(primary: Region, root: InodeNumber) -> PutRealm:
-    """Make a directory a realm of its own."""
-    realm = replace(shown(primary.realm), id=next_realm(primary.site.state), root=root, epoch=1)
-    primary.site.do(realm)
-    return realm
-
-
+@pytest.mark.long
 @pytest.mark.parametrize("is_up_to_date", [True, False])
-async def test_a_primary_replaced_in_one_realm_still_acknowledges_in_others(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_up_to_date: bool
-) -> None:
+@simulated
+def test_a_primary_replaced_in_one_realm_still_acknowledges_in_others(is_up_to_date):
     """It forms a quorum with the third region, which knows the new primary, unless a local node is too old."""
+    regions = old, new, third = start_regions("east", "west", "south", level="quorum")
     if not is_up_to_date:
-        monkeypatch.setattr(feed_server, "all_nodes_are", lambda *_: False)
-    async with running(*three_sites(), voters=()) as world:
-        old, new, third = world.regions.values()
-        taken, below = _realm_of(old, old.site.make(b"d", stat.S_IFDIR | 0o755).number), old.site.next_number
-        old.site.do(MakeNode(taken.root, b"below", below, stat.S_IFDIR | 0o755, 0, 0))
-        async with pulling(world):
-            await trio.sleep(1)
-            world.part(old.site.region, new.site.region)
-            await new.metadata.perform(replace(taken, primary=new.site.region, epoch=2))
-            await trio.sleep(1)
-            assert region_rows.realms(third.site.state)[taken.id].primary == new.site.region
-            for realm in (taken, _realm_of(old, below)):
-                assert not await old.change(MakeNode(realm.root, b"f", old.site.next_number, stat.S_IFREG, 0, 0))
-            assert await old.make(b"beside") == is_up_to_date
-            assert third.site.find(b"beside") is not None
+        feed_server.all_nodes_are = lambda *_: False
 
+    def new_realm(path):
+        old.perform(realm := replace(shown(old.realm), id=next_realm(old.state), root=old.find(path), epoch=1))
+        return realm
 
-async def _lose_the_primary(world: World, primary: Region, others: tuple[Site, Site], acknowledged: str) -> None:
-    """Lose the primary right after an acknowledgment, and check whether another region has the change."""
-    world.part(primary.site.region, others[0].region)
-    last = b"last" if await _is_acknowledged(primary, b"last") else b"before"
-    world.lost.add(primary.site.region)
-    kept = [site for site in others if site.find(last) is not None]
-    assert (acknowledged == "kept") == bool(kept)
-
-
-async def _is_acknowledged(primary: Region, name: bytes) -> bool:
-    """Create a file as a mount does, and return whether the change is acknowledged."""
-    done = Done((primary.site.make(name),))
-    if not primary.levels.is_far(done):
-        return True
-    try:
-        with trio.fail_after(60):
-            await primary.levels.reached(done)
-    except Unreachable:
-        return False
-    return True
+    assert all(old.make(path, stat.S_IFDIR) for path in ("/d", "/d/below"))
+    taken = new_realm("/d")
+    settle(*regions)
+    part(old, new)
+    new.perform(replace(taken, primary=new.id, epoch=2))
+    wait_until(lambda: region_rows.realms(third.state)[taken.id].primary == new.id, "the third region knows")
+    new_realm("/d/below")
+    changes = [old.begin_make(path) for path in ("/d/f", "/d/below/f")]
+    assert not any(map(old.acknowledges, changes))
+    assert old.make("/beside") == is_up_to_date
+    assert third.find("/beside")

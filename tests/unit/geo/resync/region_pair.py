@@ -5,7 +5,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
@@ -13,7 +13,6 @@ import trio
 
 from dwd.geo.core.lag import Staleness
 from dwd.geo.io.unshipped_store import UnshippedStore
-from dwd.geo.replication.feed_client import SourceRegion
 from dwd.geo.replication.progress import AntiEntropyResult, ReplicationProgress
 from dwd.geo.resync.anti_entropy import AntiEntropy
 from dwd.geo.resync.client import ResyncClient
@@ -39,12 +38,11 @@ from dwd.wire.region_messages import (
     RegionRequest,
 )
 from tests.unit.fixtures.lone_hooks import proceed
-from tests.unit.geo.region_world import Region, UnlimitedSpace, World
+from tests.unit.geo.feed_ends import FeedEnd
 from tests.unit.statemachine.geo.sites import Site, copy_of
 
 if TYPE_CHECKING:
     from dwd.storage.consensus.consensus import Consensus
-    from dwd.storage.files.space import SpaceTracker
     from dwd.storage.metadata.metadata import Metadata
 
 
@@ -93,7 +91,7 @@ class Pair:
         return AntiEntropy(metadata, ReadViews(*self._parts(state)), self, lambda: followed, self._repair, self.keep)
 
     def export_to(self, data_dir: Path, secondary: Site) -> None:
-        reader = FileReader(secondary.state, Region(secondary, World()).segments)
+        reader = FileReader(secondary.state, FeedEnd(secondary).segments)
         self.keep = DivergentExporter(
             ReadViews(*self._parts(secondary.state)), reader, secondary.state, UnshippedStore(data_dir), audit=proceed
         ).keep_differing
@@ -136,7 +134,7 @@ class Pair:
 
     async def sync(self, primary: Site, secondary: Site) -> list[FetchFiles]:
         """Run a full resync as the daemon does, and return the requests that fetched data."""
-        remote, local, fetched = Region(primary, World()), Region(secondary, World()), []
+        remote, fetched = FeedEnd(primary), []
 
         async def send(region: RegionId, request: RegionRequest, timeout_s: float) -> tuple[PeerReply, bytes]:
             if not isinstance(request, FetchFiles):
@@ -146,9 +144,8 @@ class Pair:
             reply, payload = await remote.feed_source.files(request)
             return reply, bytes(payload)
 
-        parts = (local.metadata, local.segments, cast("SpaceTracker", UnlimitedSpace()), SimpleNamespace(request=send))
+        source = FeedEnd(secondary).source(primary.region)
+        source = attrs.evolve(source, calls=SimpleNamespace(request=send), progress=self.progress)
         find_scope = ResyncScoper(ReadViews(*self._parts(secondary.state)), self.keep).differing
-        await ResyncClient(
-            SourceRegion(primary.region, *parts, self.progress, lambda: 0, Mock()), AsyncMock(), find_scope
-        ).run()
+        await ResyncClient(source, AsyncMock(), find_scope).run()
         return fetched

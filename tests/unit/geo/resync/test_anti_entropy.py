@@ -27,7 +27,7 @@ from dwd.wire.region_messages import (
     RegionRequest,
 )
 from tests.harness.sizes import sampled
-from tests.unit.geo.region_world import World
+from tests.unit.geo.feed_ends import FeedEnd
 from tests.unit.geo.resync.region_pair import Pair, without_threads
 from tests.unit.statemachine.geo import divergence, merging_sites
 from tests.unit.statemachine.geo.sites import ship
@@ -195,13 +195,12 @@ async def test_an_idle_region_is_compared_every_hour(autojump_clock: MockClock) 
 async def test_a_comparison_runs_when_a_failed_link_recovers(autojump_clock: MockClock) -> None:
     """It does not run while the link is down."""
     primary, secondary, _ = divergence.synced_pair()
-    pair, world = Pair(primary.state, secondary.state), World()
-    world.add(primary)
-    source = attrs.evolve(world.add(secondary).source(primary.region), progress=pair.progress)
+    pair, end, remote = Pair(primary.state, secondary.state), FeedEnd(secondary), FeedEnd(primary)
+    source = attrs.evolve(end.source(primary.region), progress=pair.progress)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(FeedClient(source).run)
-        for lost, comparisons in ((set(), 1), ({primary.region}, 1), (set(), 2)):
-            world.lost = lost
+        for sources, comparisons in (([remote], 1), ([], 1), ([remote], 2)):
+            end.sources = sources
             await pair.run(100)
             assert pair.asked.count(BeginComparing()) == comparisons
         nursery.cancel_scope.cancel()

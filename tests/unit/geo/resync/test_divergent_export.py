@@ -12,13 +12,14 @@ from blake3 import blake3
 from dwd.geo.io.unshipped_store import UnshippedStore
 from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.model.ids import ROOT
+from dwd.model.protection import Protection
 from dwd.model.segment import NOWHERE
 from dwd.model.units import MIB
 from dwd.statemachine.schema.commands import FileData, SetAttributes, StoreData, Unlink
 from dwd.storage.files.reader import SalvagingReader
 from dwd.storage.metadata.read_views import ReadViews
+from tests.unit.fixtures.fakes import MemorySegments
 from tests.unit.fixtures.lone_hooks import proceed
-from tests.unit.geo.region_world import Region, World
 from tests.unit.statemachine.geo.promotion import promote
 from tests.unit.statemachine.geo.sites import Site, add_region, copy_of, create_first_region, ship, sync
 from tests.unit.statemachine.volume import DIRECTORY, LINK
@@ -35,7 +36,7 @@ async def _follow(site: Site, primary: Site, data_dir: Path) -> None:
     """Learn of a new primary, export the changes that it lacks, and resync from it."""
     consensus = cast("Consensus", SimpleNamespace(flush=_noop, reads=SimpleNamespace(barrier=_noop)))
     snapshots = ReadViews(consensus, lambda: nullcontext(copy_of(site.state).store))
-    reader = SalvagingReader(site.state, Region(site, World()).segments)
+    reader = SalvagingReader(site.state, MemorySegments(site, Protection(1, 0)))
     ship(primary, site)
     await DivergentExporter(snapshots, reader, site.state, UnshippedStore(data_dir), audit=proceed).keep(primary.region)
     assert sync(primary, site)

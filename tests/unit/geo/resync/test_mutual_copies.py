@@ -1,87 +1,33 @@
 """Primaries of active-active realms that all need a copy from each other take turns (ADR 16)."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+import stat
+from contextlib import suppress
 from itertools import count, permutations
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final
 from unittest.mock import AsyncMock
 
-import attrs
 import pytest
 import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from dwd.geo.gossip import RegionGossip
 from dwd.geo.resync.client import ResyncClient
-from dwd.geo.resync.server import ResyncServer
-from dwd.geo.supervisor import ReplicationSupervisor
+from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
-from dwd.model.region import LagTarget, RealmMode, RegionId
+from dwd.model.region import RealmMode
 from dwd.statemachine.geo import merge, primary_change, realms
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import MakeNode
-from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import DeferCopy, PutRealm, ScheduleCopy
-from dwd.wire.peer_messages import PeerReply
-from dwd.wire.region_messages import AskRegions, AskSync, BeginSync, RegionRequest
-from tests.unit.geo.groups import nothing, regions_of
-from tests.unit.geo.region_world import Calls, Region, UnlimitedSpace, World, three_sites
-from tests.unit.geo.resync.region_pair import without_threads
-from tests.unit.statemachine.geo.sites import Site, copy_of, cursor, ship, sync
+from tests.cluster.simulated import is_clean
+from tests.system_simulation.machine.scheduler import now, sleep
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import lose, restore_links, settle, start_regions
+from tests.unit.geo.feed_ends import FeedEnd
+from tests.unit.statemachine.geo.sites import Site, cursor, ship, sync, three_sites
 from tests.unit.statemachine.volume import DIRECTORY, FILE
 
-if TYPE_CHECKING:
-    from dwd.storage.consensus.consensus import Consensus
-    from dwd.storage.files.space import SpaceTracker
-
-__all__ = ["without_threads"]
 _COPIES_S_MAX: Final = 120
-
-
-@attrs.frozen
-class _Calls(Calls):
-    """Region calls that also serve the requests of a full resync."""
-
-    servers: dict[RegionId, ResyncServer]
-
-    async def _handle(self, other: Region, request: RegionRequest) -> tuple[PeerReply, bytes]:
-        match request:
-            case BeginSync():
-                return await self.servers[other.site.region].begin(self.sender, request), b""
-            case AskSync():
-                return await self.servers[other.site.region].handle_request(self.sender, request), b""
-            case AskRegions():
-                gossip = RegionGossip(regions_of(other.site), other.calls, nothing, AsyncMock())
-                return await gossip.handle_request(self.sender, request), b""
-            case _:
-                return await super()._handle(other, request)
-
-
-def _resync_server(region: Region) -> ResyncServer:
-    consensus = cast("Consensus", SimpleNamespace(flush=nothing, reads=SimpleNamespace(barrier=nothing)))
-    return ResyncServer(consensus, lambda: nullcontext(copy_of(region.site.state).store), region.metadata)
-
-
-@asynccontextmanager
-async def _replicating(sites: tuple[Site, ...]) -> AsyncIterator[trio.Nursery]:
-    world = World()
-    servers = {site.region: _resync_server(world.add(site)) for site in sites}
-    async with trio.open_nursery() as nursery:
-        for number, region in world.regions.items():
-            parts = (
-                region.metadata,
-                region.segments,
-                cast("SpaceTracker", UnlimitedSpace()),
-                _Calls(number, world, servers),
-            )
-            find_scope = AsyncMock(return_value=None)
-            nursery.start_soon(
-                ReplicationSupervisor(*parts, AsyncMock(), find_scope, lambda _: 0, LagTarget().seconds).run
-            )
-        yield nursery
-        nursery.cancel_scope.cancel()
 
 
 async def _primaries() -> tuple[tuple[Site, ...], list[InodeNumber]]:
@@ -96,58 +42,63 @@ async def _primaries() -> tuple[tuple[Site, ...], list[InodeNumber]]:
         ship(first, site)
         realm = region_rows.realms(site.state)[site.inode(directory).realm]
         site.do(replace(realms.shown(realm), primary=site.region, epoch=2))
-    async with _replicating(sites):
-        await trio.sleep(5)
+    for origin, target in permutations(sites, 2):
+        await FeedEnd(target, FeedEnd(origin)).pull(1)
     return sites, directories
 
 
-@attrs.define(eq=False)
-class _Users:
-    """Users who create files wherever writes are accepted. Each file contains its own name."""
-
-    directories: list[InodeNumber]
-    written: set[bytes] = attrs.field(factory=set)
-    names: "count[int]" = attrs.field(factory=count)
-
-    def write(self, site: Site) -> None:
-        for directory in self.directories:
-            name = b"file %d" % next(self.names)
-            if isinstance(made := site.outcome(MakeNode(directory, name, site.next_number, FILE, 0, 0)), Done):
-                site.write(made.inodes[0].number, 0, name, inline=True)
-                self.written.add(name)
-
-    async def keep_writing(self, sites: tuple[Site, ...]) -> None:
-        while True:
-            for site in sites:
-                self.write(site)
-                await trio.sleep(0.7)
+def _make_files(site: Site, directories: list[InodeNumber]) -> None:
+    for directory in directories:
+        site.outcome(MakeNode(directory, site.name.encode(), site.next_number, FILE, 0, 0))
 
 
-@pytest.mark.parametrize("pairs", [[(0, 1), (1, 0)], [(0, 1), (1, 2), (2, 0)], list(permutations(range(3), 2))])
-async def test_all_mutual_copies_complete(autojump_clock: MockClock, pairs: list[tuple[int, int]]) -> None:
+@pytest.mark.parametrize(
+    "pairs",
+    [
+        pytest.param([(0, 1), (1, 0)], marks=pytest.mark.long),
+        pytest.param([(0, 1), (1, 2), (2, 0)], marks=pytest.mark.long),
+        list(permutations(range(3), 2)),
+    ],
+)
+@simulated
+def test_all_mutual_copies_complete(pairs):
     """Each region has changes that no other has when its copy is due, and users keep writing."""
-    sites, directories = await _primaries()
-    users = _Users(directories)
-    for site in sites:
-        users.write(site)
+    regions, written, numbers = start_regions("east", "west", "south"), set(), count()
+    for region in regions:
+        assert regions[0].make(f"/{region}", stat.S_IFDIR)
+        regions[0].dwd("geo mode", f"/{region}", "active-active")
+    settle(*regions)
+    for region in regions[1:]:
+        region.dwd("region promote", "--path", f"/{region}")
+    settle(*regions)
+
+    def write(region) -> int:
+        """Create a file that contains its own path wherever the region accepts it, and return their number."""
+        before = len(written)
+        for path in (f"/{directory}/{next(numbers)}" for directory in regions):
+            with suppress(NamespaceRefusal):
+                region.begin_make(path)
+                region.write_inline(path, path[-4:].encode())
+                written.add(path)
+        return len(written) - before
+
+    lose(*regions)
+    assert [write(region) for region in regions] == [3, 3, 3]
     for target, source in pairs:
-        sites[target].do(ScheduleCopy(sites[source].region))
-    async with _replicating(sites) as nursery:
-        nursery.start_soon(users.keep_writing, sites)
-        with trio.fail_after(_COPIES_S_MAX):
-            while any(merge.copied_from(site.state) for site in sites):  # noqa: ASYNC110 - there is no event to wait for
-                await trio.sleep(1)
-    async with _replicating(sites):
-        await trio.sleep(30)
-    for site in sites:
-        assert site.view() == sites[0].view()
-        assert {content for *_, content in site.view().values()} == {b"", *users.written}
-        assert all(
-            realms.is_locally_writable(site.state, realm)
-            for realm in region_rows.realms(site.state).values()
-            if realm.id
-        )
-        site.check()
+        regions[target].perform(ScheduleCopy(regions[source].id))
+    restore_links()
+    deadline = now() + _COPIES_S_MAX
+    while any(region.run(merge.copied_from, region.state) for region in regions):
+        assert now() < deadline
+        for region in regions:
+            write(region)
+            sleep(0.7)
+    settle(*regions)
+    assert [write(region) for region in regions] == [3, 3, 3]
+    settle(*regions)
+    for region in regions:
+        assert all(region.read(path) == path[-4:].encode() for path in written)
+        assert is_clean(region)
 
 
 async def test_skipped_changes_are_not_acknowledged(autojump_clock: MockClock) -> None:
@@ -155,11 +106,9 @@ async def test_skipped_changes_are_not_acknowledged(autojump_clock: MockClock) -
     (site, primary, third), directories = await _primaries()
     site.do(ScheduleCopy(primary.region))
     site.do(DeferCopy(primary.region, is_deferred=True))
-    before, world = cursor(site, third), World()
-    _Users(directories).write(third)
-    world.add(third)
-    with trio.move_on_after(5):
-        await world.add(site).pull(third.region)
+    before = cursor(site, third)
+    _make_files(third, directories)
+    await FeedEnd(site, FeedEnd(third)).pull(5)
     record = region_rows.find_region(third.state, site.region)
     assert record is not None
     assert record.acked <= before < cursor(site, third)
@@ -168,16 +117,12 @@ async def test_skipped_changes_are_not_acknowledged(autojump_clock: MockClock) -
 async def test_a_waiting_resync_ends_when_a_full_copy_is_scheduled(autojump_clock: MockClock) -> None:
     """A third region may schedule the copy while the resync waits for that region's changes."""
     (site, primary, third), directories = await _primaries()
-    users, world = _Users(directories), World()
-    users.write(third)
-    world.add(third)
-    with trio.move_on_after(5):
-        await world.add(primary).pull(third.region)
-    users.write(primary)
+    _make_files(third, directories)
+    await FeedEnd(primary, FeedEnd(third)).pull(5)
+    _make_files(primary, directories)
+    source = FeedEnd(site, FeedEnd(primary)).source(primary.region)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(
-            ResyncClient(world.add(site).source(primary.region), AsyncMock(), AsyncMock(return_value=None)).run
-        )
+        nursery.start_soon(ResyncClient(source, AsyncMock(), AsyncMock(return_value=None)).run)
         await trio.sleep(5)
         assert nursery.child_tasks
         primary_change.copy_all(site.state, primary.region)

@@ -8,10 +8,9 @@ from dwd.model.region import ROOT_REALM
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import SetAttributes
-from tests.unit.geo.groups import settings_of
-from tests.unit.geo.region_world import World, three_sites
+from tests.unit.geo.groups import Peers
 from tests.unit.geo.resync.region_pair import Pair, without_threads
-from tests.unit.statemachine.geo.sites import Site, next_batch, ship, sync
+from tests.unit.statemachine.geo.sites import Site, next_batch, ship, sync, three_sites
 from tests.unit.statemachine.volume import DIRECTORY
 
 __all__ = ["without_threads"]
@@ -30,7 +29,7 @@ async def test_a_missed_promotion_is_recovered_by_a_resync(autojump_clock: MockC
     """
     first, successor, unaware = three_sites()
     top = first.make(b"d", DIRECTORY).number
-    await settings_of(first, World().add(first).calls).set("/d", "home")
+    await Peers(first).settings.set("/d", "home")
     for site in (successor, unaware):
         sync(first, site)
     if has_another:

@@ -1,49 +1,22 @@
 """A full resync that is refused after a promotion: what the operator is told, and how it is resolved."""
 
 from itertools import permutations
-from typing import cast
 from unittest.mock import AsyncMock, patch
 
-import attrs
 import pytest
 import trio
 from trio.testing import MockClock
 
-from dwd.geo.core import resync_source
-from dwd.geo.failover.realm_settings import RealmSettings
 from dwd.geo.resync.client import ResyncClient
-from dwd.model.errors import RegionRefused, Unreachable
+from dwd.model.errors import RegionRefused
 from dwd.model.region import ROOT_REALM
-from dwd.ports import RegionCalls
 from dwd.statemachine.geo import primary_change
 from dwd.statemachine.schema import region_rows
-from dwd.wire.region_messages import BeginSync, CloseRealm, RealmFrozen, SyncBegun
-from tests.unit.geo.groups import settings_of
-from tests.unit.geo.region_world import World, three_sites
-from tests.unit.statemachine.geo.sites import Site, ship, sync
+from tests.unit.geo.feed_ends import FeedEnd
+from tests.unit.geo.groups import Peers
+from tests.unit.statemachine.geo.promotion import promote
+from tests.unit.statemachine.geo.sites import Site, ship, sync, three_sites
 from tests.unit.statemachine.volume import DIRECTORY
-
-
-@attrs.frozen
-class Calls:
-    """Calls from one region to another."""
-
-    sender: Site
-    other: Site
-
-    async def request(
-        self, to: int, request: BeginSync | CloseRealm, _: float
-    ) -> tuple[SyncBegun | RealmFrozen, bytes]:
-        """Reply as the other region's daemon would."""
-        if to != self.other.region:
-            raise Unreachable("it is away")
-        if isinstance(request, BeginSync):
-            return SyncBegun(1, resync_source.begin(self.other.state)), b""
-        return await _settings(self.other, self.sender).close(self.sender.region, request), b""
-
-
-def _settings(site: Site, other: Site) -> RealmSettings:
-    return settings_of(site, cast("RegionCalls", Calls(site, other)))
 
 
 async def _with_a_realm() -> tuple[Site, Site, Site]:
@@ -52,7 +25,7 @@ async def _with_a_realm() -> tuple[Site, Site, Site]:
     primary.make(b"d", DIRECTORY)
     for site in (unaware, aware):
         sync(primary, site)
-    await _settings(primary, unaware).set("/d", level="quorum")
+    await Peers(primary, unaware).settings.set("/d", level="quorum")
     ship(primary, aware)
     return primary, unaware, aware
 
@@ -60,9 +33,8 @@ async def _with_a_realm() -> tuple[Site, Site, Site]:
 async def _promoted_concurrently() -> tuple[Site, Site, Site]:
     """Return the primary of /d, which dissolved it to follow the loser, the loser, and the winner, which has it."""
     primary, loser, winner = await _with_a_realm()
-    world = World()
     for site in (loser, winner):
-        await world.add(site).take_over()
+        promote(site)
     sync(loser, primary)
     return primary, loser, winner
 
@@ -74,9 +46,7 @@ async def test_a_refused_resync_is_logged_once(
     """It is retried until an operator acts. Both refusals name the region in which to act."""
     primary, _, winner = await _promoted_concurrently()
     local, remote = (primary, winner) if to_the_primary else (winner, primary)
-    region = World().add(local)
-    region.calls = cast("RegionCalls", Calls(local, remote))
-    source, find_scope = region.source(remote.region), AsyncMock(return_value=None)
+    source, find_scope = FeedEnd(local, FeedEnd(remote)).source(remote.region), AsyncMock(return_value=None)
     source.progress.problem = "it is lost"
     for _try in range(5):
         await ResyncClient(source, AsyncMock(), find_scope).run()
@@ -89,9 +59,9 @@ async def test_a_refused_resync_is_logged_once(
 async def test_the_suggested_promotion_resolves_the_refusal(autojump_clock: MockClock) -> None:
     """The realm's primary refuses to freeze a realm that it has dissolved, and is skipped."""
     sites = primary, _, winner = await _promoted_concurrently()
-    report = await _settings(winner, primary).promote("", "/d", force=False, dry_run=False)
+    report = await Peers(winner, primary).settings.promote("", "/d", force=False, dry_run=False)
     assert [row.path for row in report.realms] == ["/d"]
-    assert "may have acknowledged changes that are missing here: it is away" in report.warning
+    assert "may have acknowledged changes that are missing here: it is lost" in report.warning
     sync(winner, primary)
     for origin, target in 2 * list(permutations(sites, 2)):
         sync(origin, target)
@@ -103,7 +73,7 @@ async def test_the_suggested_promotion_resolves_the_refusal(autojump_clock: Mock
 async def test_a_resync_after_a_promotion_is_refused_while_a_node_joins(autojump_clock: MockClock) -> None:
     """While a node's version is unknown, the resync could not dissolve the realm, and no later resync would."""
     _, successor, third = await _with_a_realm()
-    await World().add(successor).take_over()
+    promote(successor)
     ship(successor, third)
     with patch.object(primary_change, "all_apply_as", return_value=False), pytest.raises(RegionRefused, match="node"):
         sync(successor, third)
@@ -114,9 +84,9 @@ async def test_a_resync_after_a_promotion_is_refused_while_a_node_joins(autojump
 async def test_a_refused_resync_is_retried_with_capped_backoff(autojump_clock: MockClock) -> None:
     """Each retry adds a command to the other region's log. The cap keeps recovery quick once the operator acts."""
     primary, _, winner = await _promoted_concurrently()
-    world = World(delay_s=lambda *_: 0)
-    world.add(winner)
-    source, backoffs = world.add(primary).source(winner.region), list[float]()
+    end = FeedEnd(primary, FeedEnd(winner))
+    end.round_trip_s = 0
+    source, backoffs = end.source(winner.region), list[float]()
     for _try in range(8):
         began = trio.current_time()
         await ResyncClient(source, AsyncMock(), AsyncMock()).run()

@@ -17,6 +17,7 @@ from dwd.statemachine.geo import constraints, merge, merkle, outbox, partial_res
 from dwd.statemachine.geo.comparison import realms_of
 from dwd.statemachine.geo.realms import shown
 from dwd.statemachine.geo.resync_messages import ResyncQuery, SuspectInodes
+from dwd.statemachine.geo.witness_quorum import passed
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.commands import (
     FileData,
@@ -134,6 +135,31 @@ def add_region(name: str, members: list[Site], *, witness: bool = False) -> Site
     return site
 
 
+def three_sites() -> tuple[Site, Site, Site]:
+    """Return three regions, of which the first is the primary."""
+    site = create_first_region()
+    two = add_region("two", [site])
+    return site, two, add_region("three", [site, two])
+
+
+def synced_sites() -> tuple[Site, Site, Site]:
+    """Return three regions that have completed their first resync from the primary."""
+    sites = three_sites()
+    for site in sites[1:]:
+        sync(sites[0], site)
+    return sites
+
+
+def catch_up_after_joining(primary: Site, site: Site) -> None:
+    """Bring a new region, which may be a witness, up to date with the primary."""
+    begins = primary.state.volume.outbox_after
+    if region_rows.is_witness(site.state):
+        site.do(Replicate(primary.region, cursor(site, primary), (), begins, everywhere=begins))
+    else:
+        sync(primary, site)
+    ship(primary, site)
+
+
 def cursor(site: Site, origin: Site) -> LogIndex:
     """Return how far a region has applied another region's outbox."""
     record = region_rows.find_region(site.state, origin.region)
@@ -163,6 +189,12 @@ def ship(origin: Site, site: Site, rows: int = 1000) -> LogIndex:
     done = site.do(next_batch(origin, site, rows))
     origin.do(Acked(site.region, LogIndex(done.value)))
     return LogIndex(done.value)
+
+
+def ship_without_data(origin: Site, site: Site) -> None:
+    """Replicate the commands without their data, as when the origin has dropped its segments."""
+    batch = next_batch(origin, site, 1000)
+    site.do(replace(batch, entries=tuple(map(passed, batch.entries)), upto=batch.entries[-1].index))
 
 
 def fetched(origin: Site, site: Site, pieces: tuple[Piece, ...]) -> StoreData:
