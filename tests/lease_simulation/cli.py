@@ -1,35 +1,13 @@
 """Run the simulation for a range of seeds: `scripts/sim_leases --seeds 0..99`. Exits with 1 on a violation."""
 
 import argparse
-import gc
 import sys
-import time
-import traceback
 from collections import Counter
+from functools import partial
+from itertools import takewhile
+from time import monotonic  # the real one, which the simulated machine replaces in `time`
 
-from tests.lease_simulation.history import History
-from tests.lease_simulation.simulation import run_seed
-
-
-def failure_of(seed: int, history: History, *, is_brief: bool = False) -> BaseException | None:
-    """Run one seed, and return its first exception, if any."""
-    try:
-        run_seed(seed, history, is_brief=is_brief)
-    except Exception as failure:  # noqa: BLE001 - a bug may raise anything, and the remaining seeds must still run
-        first: BaseException = failure
-        while isinstance(first, BaseExceptionGroup):
-            first = first.exceptions[0]
-        return first
-    return None
-
-
-def format_history(history: History) -> str:
-    """Return all calls and log entries in chronological order."""
-    lines = [(call.began, f"{call} {call.seen}") for call in history.calls]
-    for index, entry in enumerate(history.log, 1):
-        command, result = entry.command, getattr(entry.outcome, "number", "done")
-        lines.append((entry.moment, f"log {index}: {command.session!r} {command.request} {command.operation} {result}"))
-    return "".join(f"{moment} {line}\n" for moment, line in sorted(lines))
+from tests.system_simulation import runner
 
 
 def main() -> int:
@@ -41,24 +19,23 @@ def main() -> int:
     parser.add_argument("--story", action="store_true", help="print all that happened, and the traceback")
     arguments = parser.parse_args()
     first, _, last = arguments.seeds.partition("..")
-    gc.freeze()
-    gc.set_threshold(100_000)  # nearly all that a history makes is garbage at its end, and little before
-    coverage, failed, completed, began = Counter[str](), 0, 0, time.monotonic()
-    for seed in range(int(first), int(last or first) + 1):
-        if time.monotonic() - began > arguments.seconds:
-            break
-        history = History()
-        failure = failure_of(seed, history, is_brief=arguments.brief)
+    runner.prepare()
+    from tests.lease_simulation.simulation import run_seed  # noqa: PLC0415 - it needs the simulated machine
+
+    coverage, failed, completed, began = Counter[str](), 0, 0, monotonic()
+    for seed in takewhile(
+        lambda _: monotonic() - began <= arguments.seconds, range(int(first), int(last or first) + 1)
+    ):
+        outcome = runner.run(0, partial(run_seed, seed, is_brief=arguments.brief))
         if arguments.story:
-            sys.stdout.write(format_history(history) + "".join(traceback.format_exception(failure) if failure else ()))
-        if failure is not None:
-            sys.stdout.write(f"seed {seed}: {type(failure).__name__}: {failure}\n")
-        coverage += history.reached + Counter(calls=len(history.calls))
-        failed, completed = failed + (failure is not None), completed + 1
+            sys.stdout.write(f"{outcome.story(with_details=True)}\n")
+        if outcome.rule:
+            sys.stdout.write(f"seed {seed}: {outcome.rule}: {outcome.violation}\n")
+        sys.stdout.flush()
+        coverage += outcome.reached
+        failed, completed = failed + bool(outcome.rule), completed + 1
     sys.stdout.write(f"reached: {', '.join(f'{count} {name}' for name, count in sorted(coverage.items()))}\n")
-    sys.stdout.write(
-        f"{completed} histories from seed {first} on, {failed} failed, in {time.monotonic() - began:.0f} s\n"
-    )
+    sys.stdout.write(f"{completed} histories from seed {first} on, {failed} failed, in {monotonic() - began:.0f} s\n")
     return int(failed > 0)
 
 

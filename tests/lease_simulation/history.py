@@ -51,11 +51,11 @@ class RecordedCall:
 
 @attrs.define(eq=False)
 class Entry:
-    """A committed log entry."""
+    """A committed log entry, as the first node applied it."""
 
     command: Command
     moment: int
-    outcome: Outcome | None = None  # None until a node has applied it
+    outcome: Outcome
 
 
 @attrs.frozen

@@ -1,66 +1,62 @@
-"""Mounts with real journal files, in the lease simulator."""
+"""A host whose mounts share a journal directory."""
 
 import os
-import random
+import shutil
 import stat
-from contextlib import suppress
-from pathlib import Path
+from contextlib import nullcontext
+from types import SimpleNamespace
 from unittest.mock import patch
 
-import attrs
-import trio
-
 from dwd.model.ids import ROOT
+from dwd.model.units import GIB
 from dwd.servers.mount import rpc
 from dwd.servers.mount.services import Origin
 from dwd.statemachine.schema.commands import MakeNode
-from dwfs.config import MountOptions
-from dwfs.engine.journal_file import Header
-from dwfs.engine.journal_recovery import JournalPending
-from tests.lease_simulation.daemons import Daemon, Disk, Log
-from tests.lease_simulation.history import History
-from tests.lease_simulation.mounts import Mount
-from tests.lease_simulation.processes import Clock, simulated, socket_pair
-from tests.lease_simulation.scenarios import CALL_S, listing
+from dwfs import app
+from tests.lease_simulation.mounts import EngineMount
+from tests.lease_simulation.scenarios import listing
+from tests.system_simulation.machine import disks, fuse
+from tests.system_simulation.machine.scheduler import sleep, spawn
+from tests.unit.fixtures.replicas import Cluster
 
 
-class JournaledMount(Mount):
-    """A mount that opens and replays journals as dwfs.app does."""
+class JournaledMount(EngineMount):
+    """A mount whose worker can be replaced. The kernel's side of a takeover is left out."""
 
-    inherited = None
-    descriptor = None
-    replay_delay_s = 0
-    is_refused = False
+    inherited = None  # the descriptors that the supervisor holds for the next worker
+    failed = None  # the inodes whose changes that worker could not apply
 
-    async def main(self):
-        del self.engine.lost_and_found._store
-        self.journal = self.engine.local_journal
-        async with trio.open_nursery() as nursery:
-            welcome = await nursery.start(self.client.run)
-            header = Header(welcome.volume, self.session, welcome.scope, self.engine._subdir, b"/data", "/mnt")
-            if self.inherited is None:
-                self.journal.open(header, Path("/mnt"))
-            else:
-                self.journal.inherit(header, self.inherited)
-            self.descriptor = self.journal.descriptor
-            await self.engine.start(nursery)
-            await trio.sleep(self.replay_delay_s)
-            try:
-                self.failed = await self.journal.replay(nursery)
-            except JournalPending:
-                self.is_refused = True
-                self.kill()
-            self.is_up.set()
-            await trio.sleep_forever()
+    @property
+    def journal(self):
+        return self.engine.local_journal
 
-    def kill(self):
-        super().kill()
-        if self.descriptor is not None:
-            os.close(self.descriptor)
-            self.descriptor = None
+    def prepare(self, term):
+        self._term = term
+        if self.inherited is not None:
+            term.descriptors, term.is_resumed = {name: os.dup(kept) for name, kept in self.inherited.items()}, True
+            for kept in self.inherited.values():
+                os.close(kept)
+            app.Takeover, fuse.Session.adopt = self._take_over, lambda *_: None
 
-    async def put(self, name, data, flags=os.O_TRUNC, *, closes=True):
+    def _take_over(self, _term, state, *_):
+        async def finish(_operations, unapplied, _nursery):
+            self.failed = unapplied
+
+        (mount,) = state.mount.rows().values()
+        return SimpleNamespace(mount=mount, while_connecting=lambda *_: nullcontext(), finish=finish)
+
+    def restart(self):
+        """Replace the worker, and wait until the new one serves."""
+        self.inherited = {name: os.dup(descriptor) for name, descriptor in self._term.descriptors.items()}
+        self.kill()
+        assert self.try_to_mount()
+        return self
+
+    def put(self, name, data, flags=os.O_TRUNC, *, closes=True):
         """Write a file in the mount's root, and return its inode number."""
+        return self.call(self._put, name, data, flags, closes)
+
+    async def _put(self, name, data, flags, closes):
         files, namespace, root = self.engine.files, self.engine.namespace, self.engine.root
         if inode := await namespace.lookup(root, name):
             fh = await files.open(inode.number, os.O_WRONLY | flags, privileged=True)
@@ -73,85 +69,60 @@ class JournaledMount(Mount):
             files.release(fh)
         return inode.number
 
-    async def tree(self, directory=ROOT):
+    def tree(self, directory=ROOT, path=""):
         """Return the contents of each file and directory, by name."""
-        found = {}
-        for name, inode in (await listing(self.engine, directory)).items():
-            if inode.is_directory:
-                found[name] = await self.tree(inode.number)
-            else:
-                async with self._opened(inode.number, os.O_RDONLY) as fh:
-                    found[name] = bytes(await self.engine.files.read(fh, 0, 1 << 20))
-        return found
+        return {
+            name: self.tree(inode.number, below) if inode.is_directory else self.read_file(below)
+            for name, inode in self.call(listing, self.engine, directory).items()
+            if (below := f"{path}/{name.decode()}")
+        }
 
-    async def warm_up(self):
+    def warm_up(self):
         """Obtain what write-back in the mount's root needs."""
-        for _ in range(8):
-            await self.put(b"warm", b"x")
-            await self.engine.namespace.unlink(self.engine.root, b"warm")
-            await listing(self.engine, self.engine.root)
-            await trio.sleep(0.2)
-        await self.journal.recorder.checkpoint()
+        for _ in range(3 if self.engine.coherence.exclusive else 8):
+            self.put(b"warm", b"x")
+            self.call(self.engine.namespace.unlink, self.engine.root, b"warm")
+            self.call(listing, self.engine, self.engine.root)
+            sleep(0.2)
+        self.call(self.journal.recorder.checkpoint)
+        return self
 
 
-@attrs.define
 class Host:
     """A journal directory, and the nodes that its mounts use in turn."""
 
-    directory: Path
-    log: Log
-    nursery: trio.Nursery
-    nodes: int
-    mounts: list = attrs.Factory(list)
-    is_cut_off: bool = False
+    def __init__(self, nodes):
+        self.cluster, self.mounts = Cluster(nodes), []
+        self.node = self.cluster.nodes[0]
+        self.directory = disks.Disk(disks.ROOT / "local", GIB, 0.0001).path / "journals"
 
-    def start_node(self, node):
-        daemon = Daemon(self.log, node, Disk(), alone=self.nodes == 1)
-        self.nursery.start_soon(daemon.run, daemon.main)
+    def _new_mount(self, **options):
+        node = self.cluster.nodes[len(self.mounts) % len(self.cluster.nodes)]
+        self.mounts.append(
+            JournaledMount(self.cluster, node, **{"journal_dir": self.directory, "atime": False} | options)
+        )
+        return self.mounts[-1]
 
-    def start(self, name=None, **options):
-        node = 1 + len(self.mounts) % self.nodes
-
-        def connect():
-            if self.is_cut_off:
-                return None
-            ours, theirs = socket_pair(lambda: CALL_S)
-            self.log.daemons[node].accept(theirs)
-            return ours
-
-        options = MountOptions(**{"journal_dir": self.directory, "atime": False, **options})
-        mount = JournaledMount(self.log.history, name or str(len(self.mounts)), options, 1.0, connect)
-        self.mounts.append(mount)
-        self.nursery.start_soon(mount.run, mount.main)
+    def start(self, **options):
+        """Begin to mount."""
+        spawn((mount := self._new_mount(**options)).try_to_mount)
         return mount
 
-    async def mount(self, scope=None, **options):
+    def mount(self, scope=None, **options):
+        """Return a mount that serves, unless it has refused to."""
         with patch.object(rpc, "Origin", lambda pid: Origin(pid=pid, scope=scope)):
-            mount = self.start(**options)
-            await mount.is_up.wait()
+            (mount := self._new_mount(**options)).try_to_mount()
         return mount
 
-    async def writer(self, **options):
-        mount = await self.mount(**options)
-        await mount.warm_up()
-        return mount
+    def writer(self, **options):
+        return self.mount(**options).warm_up()
 
-    async def mount_elsewhere(self):
-        return await self.mount(journal_dir=self.directory.with_name("elsewhere"))
+    def mount_elsewhere(self):
+        return self.mount(journal_dir=self.directory.with_name("elsewhere"))
 
-    async def remount(self, mount):
+    def remount(self, mount):
         mount.kill()
-        return await self.mount()
-
-    async def restart(self, mount, replay_delay_s=0):
-        """Replace a mount's worker."""
-        inherited, next_request = os.dup(mount.descriptor), mount.client.next_request
-        mount.kill()
-        successor = self.start(mount.client.label)
-        successor.inherited, successor.client._calls.next_request = inherited, next_request
-        successor.replay_delay_s = replay_delay_s
-        await successor.is_up.wait()
-        return successor
+        return self.mount()
 
     def image(self):
         """Return the files as a sync would leave them on the disk."""
@@ -159,28 +130,25 @@ class Host:
 
     def restore(self, image):
         for path, data in image.items():
-            with suppress(FileExistsError):
-                path.touch(0o600, exist_ok=False)
+            path.touch(0o600)
             path.write_bytes(data)
 
-
-async def _in_this_thread(function, *arguments):
-    return function(*arguments)
-
-
-def simulate_host(directory, nodes, scenario):
-    """Run a scenario, which receives a `Host`."""
-    clock, log = Clock(), Log(History(), random.Random(1), lambda: CALL_S, 0.0)
-
-    async def main():
-        with trio.fail_after(600):
-            async with trio.open_nursery() as nursery:
-                host = Host(directory / "journals", log, nursery, nodes)
-                for node in range(nodes):
-                    host.start_node(node + 1)
-                await scenario(host)
-                for process in (*log.daemons.values(), *host.mounts):
-                    process.kill()
-
-    with simulated(1, clock, log.clock.now_ns), patch("trio.to_thread.run_sync", _in_this_thread):
-        trio.run(main, clock=clock)
+    def put_and_cut_power(self, mount):
+        """Write a file, which the only node applies but never syncs."""
+        node, copies = self.node, {}
+        node.call(node.consensus.barrier)
+        for disk in (node.data_disk, *node.disks):
+            copies[disk] = shutil.copytree(
+                disk.path, f"{disk.path}.copy", ignore=shutil.ignore_patterns("*.sock", "*-shm")
+            )
+            disk.is_hung = True
+        spawn(lambda: mount.put(b"file", b"data"))
+        sleep(2)
+        assert node.state.find_entry(ROOT, b"file")
+        node.kill()
+        for disk, copy in copies.items():
+            disk.replace()
+            disk.recover()
+            shutil.copytree(copy, disk.path, dirs_exist_ok=True)
+        node.start()
+        assert node.state.find_entry(ROOT, b"file") is None

@@ -1,4 +1,4 @@
-"""A mount without a kernel: the real client and engine, with every call recorded in the history."""
+"""Simulated mounts whose engine a test calls directly, and the recording of those calls in a history."""
 
 import errno
 import os
@@ -6,130 +6,113 @@ import stat
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final
 
+import attrs
 import trio
 
 from dwd.model.errors import DwError, NamespaceRefusal
-from dwd.model.ids import ROOT, InodeNumber, SessionId
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.inode import Inode
 from dwd.statemachine.schema import commands
 from dwd.statemachine.schema.outcomes import Done
+from dwfs import app
 from dwfs.cache.changes import Change
-from dwfs.cache.coherence import Coherence
-from dwfs.cache.leases import Leases
-from dwfs.cache.references import References
-from dwfs.client.client import Client, NamespaceOperation
-from dwfs.client.fd_poller import NOTHING, Ready
-from dwfs.client.handshake import ClientOptions
-from dwfs.client.waits import WaitRegistry
-from dwfs.config import MountOptions
-from dwfs.engine.assembly import Engine
-from dwfs.engine.listener import Listener
+from dwfs.client.client import NamespaceOperation
 from tests.lease_simulation.history import SLOT_BYTES, SLOTS, History, RecordedCall
-from tests.lease_simulation.processes import Process, SocketEnd
+from tests.system_simulation import inspection, mounts
+from tests.system_simulation.history import HISTORY
+from tests.system_simulation.machine.scheduler import current_process
+from tests.system_simulation.machine.sockets import endpoint_of
+from tests.unit.fixtures.lone_hooks import proceed
+from tests.unit.fixtures.replicas import Cluster, Replica
 
 NAMES: Final = (b"a", b"b", b"c", b"d")
 XATTR: Final = b"user.x"
+_MOUNTS: dict[str, "EngineMount"] = {}
 
 
-class _Client(Client):
-    """A client that records the request number under which each call's change is sent."""
-
-    recorded_calls: dict[trio.lowlevel.Task, RecordedCall]
-
-    async def mutate(self, operation: NamespaceOperation) -> Done:
-        if (call := self.call_of(operation)) is not None:
-            call.request = self._calls.next_request
-        return await super().mutate(operation)
-
-    def call_of(self, operation: NamespaceOperation) -> RecordedCall | None:
-        call = self.recorded_calls.get(trio.lowlevel.current_task())
-        return call if call is not None and type(call.operation) is type(operation) else None
+def _build(mountpoint, volume, options, term, build=app.build) -> app.MountComponents:
+    mount = _MOUNTS[mountpoint.name]
+    mount.prepare(term)
+    mount.components = components = build(mountpoint, volume, options, term)
+    mount.engine, mount.client, mount.session = components.engine, components.client, components.client_options.session
+    mount.token = trio.lowlevel.current_trio_token()
+    inspection._DAEMONS[current_process()] = components, mount.token
+    return components
 
 
-async def _noop(*_: object) -> None:
-    await trio.lowlevel.checkpoint()
+class EngineMount(mounts.Mount):
+    """A mount on a node, or with `node=None` a client-only one. `options` replace fields of `MountOptions`."""
+
+    def __init__(self, cluster: Cluster, node: Replica | None, token: str = "", **options: object) -> None:
+        super().__init__(f"mount{len(_MOUNTS) + 1}", cluster, node, token=token)
+        self.options = attrs.evolve(self.options, **options)
+        _MOUNTS[self.name], app.build = self, _build
+
+    def prepare(self, term) -> None:
+        """Called in the new process, before it builds its components."""
+
+    def call(self, function: Callable, *arguments: object):
+        """Call a function, which may be asynchronous, in the mount's event loop, and return its result."""
+        return inspection.inside(self.process, lambda _: function(*arguments))
+
+    def spawn(self, function: Callable, *arguments: object) -> None:
+        """Start a task in the mount's event loop. This does not block."""
+        self.token.run_sync_soon(trio.lowlevel.spawn_system_task, function, *arguments)  # noqa: TID251 - no nursery
+
+    def cut(self) -> None:
+        """Break the connection to the daemon, and drop the data in flight."""
+        for descriptor in self.client._poller.daemons:
+            for end in (endpoint_of(descriptor), endpoint_of(descriptor).peer):
+                end.received.clear()
+                end.fail(errno.ECONNRESET)
 
 
-class Mount(Process):
-    """One mount session. Its calls take the locks that the kernel would hold."""
+class Mount(EngineMount):
+    """One mount session without a local journal. Its calls take the locks that the kernel would hold."""
 
-    def __init__(
-        self,
-        history: History,
-        name: str,
-        options: MountOptions,
-        clock_rate: float,
-        connect: Callable[[], SocketEnd | None],
-    ) -> None:
-        """`clock_rate` is the speed of its clock relative to that of the nodes."""
-        super().__init__()
-        self.session = SessionId(name.encode().ljust(16, b"."))
+    def __init__(self, history: History, *arguments: object, **options: object) -> None:
+        super().__init__(*arguments, journal=False, **options)
         self.directories, self.files = [ROOT], list[InodeNumber]()  # the inodes that it has seen
         self.changes: Counter[InodeNumber] = Counter()  # the number of namespace changes in each directory
-        self.is_up = trio.Event()
         self._history = history
-        self._connect = connect
+        self._recorded: dict[trio.lowlevel.Task, RecordedCall] = {}
         self._locks: Counter[InodeNumber] = Counter()  # the number of shared holders, or -1 if held exclusively
         self._unlocked = trio.Event()
-        listener = Listener(Coherence(Leases(lambda: clock_rate * trio.current_time())), References(), _noop)
-        client_options = ClientOptions(Path("dwd.sock"), self.session, name, options.timeout, _noop)
-        self.client = _Client(client_options, listener, cast("Any", self))
-        self.client.recorded_calls = {}
-        cast("Any", self.client._connector)._try_connect = self._try_connect
-        self.engine = Engine(self.client, listener, options, WaitRegistry(self.client.silence), _noop)
-        add_change = self.engine.journal.add_change
 
-        def note(change: Change, revision: int, now: float) -> None:
-            if (call := self.client.call_of(change.operation)) is not None:
+    def record(self) -> None:
+        """From now on, note the request number or the stamp under which each call's change is sent."""
+        client, journal = self.client, self.engine.journal
+        mutate, commit, add_change = client.mutate, client.commit, journal.add_change
+
+        async def note_request(operation: NamespaceOperation) -> Done:
+            if (call := self._call_of(operation)) is not None:
+                call.request = client._calls.next_request
+            return await mutate(operation)
+
+        def note_stamp(change: Change, revision: int, now: float) -> None:
+            if (call := self._call_of(change.operation)) is not None:
                 call.stamp, call.is_speculative = change.stamp, True
                 call.is_in_shared_directory = change.done.inodes[-1].number in self.engine.coherence.leases.shared
             add_change(change, revision, now)
 
-        def record_and_commit(*arguments):
-            for batch in (batch for stream in self.engine.journal.streams.values() for batch in stream.sealed):
-                history.combined |= {step.operation: step.changes for step in batch.commands if len(step.changes) > 1}
-            return Client.commit(self.client, *arguments)
+        def note_combined(*arguments: object):
+            steps = (step for stream in journal.streams.values() for batch in stream.sealed for step in batch.commands)
+            self._history.combined |= {step.operation: step.changes for step in steps if len(step.changes) > 1}
+            return commit(*arguments)
 
-        self.engine.journal.add_change, self.client.commit = note, record_and_commit
-        self.engine.lost_and_found._store = _noop  # the model has no such directory
+        client.mutate, client.commit, journal.add_change = note_request, note_combined, note_stamp
+        self.engine.lost_and_found._store = proceed  # the model has no such directory
 
-    async def main(self) -> None:
-        """Run until killed."""
-        async with trio.open_nursery() as self.nursery:
-            while not self.is_up.is_set():
-                try:
-                    await self.nursery.start(self.client.run)
-                except* DwError:
-                    await trio.sleep(0.5)
-                else:
-                    await self.engine.start(self.nursery)
-                    self.is_up.set()
+    def _call_of(self, operation: NamespaceOperation) -> RecordedCall | None:
+        call = self._recorded.get(trio.lowlevel.current_task())
+        return call if call is not None and type(call.operation) is type(operation) else None
 
     @property
     def has_buffered_data(self) -> bool:
         """Whether it has unstored data that was written under a lease."""
         return any(file.lease and file.bytes for file in self.engine.dirty)
-
-    def _try_connect(self) -> SocketEnd | None:
-        end = None if self.is_dead else self._connect()
-        self.ends += [] if end is None else [end]
-        return end
-
-    # The client's poller interface
-
-    has_several_daemons = False
-
-    def set_daemon(self, *_: int | None) -> None:
-        pass
-
-    def poll(self) -> Ready:
-        return NOTHING if self.ends[-1].is_empty else Ready(kernel=False, daemon=True)
-
-    def wait(self, _: object) -> Ready:
-        return Ready(kernel=False, daemon=True) if self.ends[-1].is_readable else NOTHING
 
     # The kernel's side
 
@@ -154,9 +137,10 @@ class Mount(Process):
             trio.lowlevel.current_task(),
             self.client._calls.next_correlation,
         )
-        call = self.client.recorded_calls[task] = RecordedCall(self.session, kind, numbers, history.moment())
+        call = self._recorded[task] = RecordedCall(self.session, kind, numbers, history.moment())
         call.is_alone = self.engine.coherence.exclusive
         history.calls.append(call)
+        HISTORY.note(f"{call.began}: {kind} {numbers} begins", is_detail=True)
         try:
             yield call
         except NamespaceRefusal as refusal:
@@ -165,9 +149,9 @@ class Mount(Process):
             history.reached["calls given up"] += 1
             return
         finally:
-            del self.client.recorded_calls[task]
-        if not self.is_dead:
-            call.ended = history.moment()
+            del self._recorded[task]
+        call.ended = history.moment()
+        HISTORY.note(f"{call} {call.seen}", is_detail=True)
         if (
             call.seen
             and first_correlation == self.client._calls.next_correlation

@@ -119,7 +119,7 @@ ALL: Final = (
 
 @contextmanager
 def mutated(mutation: Mutation) -> Iterator[None]:
-    """Patch the mutated functions in place, since a source copy and a new process cost as much as ten histories."""
+    """Patch the mutated functions in place, which is cheaper than a source copy and a new interpreter."""
     with ExitStack() as stack:
         for edit in mutation.edits:
             code, module = _changed(edit), importlib.import_module(edit.path.removesuffix(".py").replace("/", "."))

@@ -1,72 +1,48 @@
-"""Running scripted scenarios in the lease simulator."""
+"""Two mounts for scripted scenarios, and counts of their requests and commits."""
 
-import random
 import stat
 from collections import Counter
-from functools import partial
 
-import pytest
 import trio
 
 from dwd.servers.mount.session import SessionHandler
-from dwd.statemachine.schema.commands import MakeNode, RecallLeases
+from dwd.statemachine.schema.commands import MakeNode, Reap, RecallLeases, RecordScrub
+from dwd.storage.consensus.consensus import Consensus
 from dwd.wire.messages import ReadTree
-from dwfs.config import MountOptions
-from tests.lease_simulation.daemons import Daemon, Disk, Log
-from tests.lease_simulation.history import History
-from tests.lease_simulation.mounts import Mount
-from tests.lease_simulation.processes import Clock, simulated, socket_pair
+from tests.lease_simulation.mounts import EngineMount
+from tests.unit.fixtures.replicas import Cluster
 
 CALL_S = 0.0005
+_BACKGROUND = {Reap, RecordScrub}
 
 
-@pytest.fixture
-def counts(monkeypatch):
-    counts, dispatch, commit = Counter(), SessionHandler._dispatch, Log.count
+def count(counts: Counter) -> Counter:
+    """From now on, count the requests of mounts, and the commits apart from those of background work."""
+    dispatch, log = SessionHandler._dispatch, Consensus._log
 
     def count_request(handler, incoming):
         request = incoming.request
         counts["requests"] += 1
-        counts[type(getattr(request, "operation", request))] += 1
+        counts[type(getattr(request, "operation", request)).__name__] += 1
         counts["recalling reads"] += type(request) is ReadTree and request.recalls
         dispatch(handler, incoming)
 
-    def count_commit(log, commands):
-        counts["commits"] += 1
-        counts["entries"] += len(commands)
-        counts["recalls"] += sum(len(c.operation.ids) for c in commands if type(c.operation) is RecallLeases)
-        commit(log, commands)
+    def count_commit(consensus, batch, awaited_by):
+        operations = [command.operation for _, command, *_ in batch if type(command.operation) not in _BACKGROUND]
+        counts["commits"] += bool(operations)
+        counts["entries"] += len(operations)
+        counts["recalls"] += sum(len(recall.ids) for recall in operations if type(recall) is RecallLeases)
+        log(consensus, batch, awaited_by)
 
-    monkeypatch.setattr(SessionHandler, "_dispatch", count_request)
-    monkeypatch.setattr(Log, "count", count_commit)
+    SessionHandler._dispatch, Consensus._log = count_request, count_commit
     return counts
 
 
-def simulate(nodes, scenario):
-    """Run a scenario with the engines of two mounts, which use the last two nodes."""
-    history, clock = History(), Clock()
-    log = Log(history, random.Random(1), lambda: CALL_S, 0.0)
-
-    def connect(node):
-        ours, theirs = socket_pair(lambda: CALL_S)
-        log.daemons[node].accept(theirs)
-        return ours
-
-    async def main():
-        async with trio.open_nursery() as nursery:
-            daemons = [Daemon(log, node + 1, Disk(), alone=nodes == 1) for node in range(nodes)]
-            for daemon in daemons:
-                nursery.start_soon(daemon.run, daemon.main)
-            mounts = [Mount(history, str(i), MountOptions(), 1.0, partial(connect, max(1, nodes - i))) for i in (0, 1)]
-            for mount in mounts:
-                nursery.start_soon(mount.run, mount.main)
-                await mount.is_up.wait()
-            await scenario(*(mount.engine for mount in mounts))
-            for process in (*daemons, *mounts):
-                process.kill()
-
-    with simulated(1, clock, log.clock.now_ns):
-        trio.run(main, clock=clock)
+def two_mounts(nodes: int) -> tuple[EngineMount, EngineMount, Counter]:
+    """Return mounts on the last two nodes, and the counts."""
+    counts, cluster = count(Counter()), Cluster(nodes)
+    first, second = (EngineMount(cluster, cluster.nodes[-min(at, nodes)], journal=False).mount() for at in (1, 2))
+    return first, second, counts
 
 
 async def mkdir(engine, parent, name):

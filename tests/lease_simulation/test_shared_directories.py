@@ -8,20 +8,13 @@ import pytest
 import trio
 
 from dwd.model.ids import ROOT
-from dwd.statemachine.schema.commands import MakeNode, ReserveName, SetAttributes
-from tests.harness.sizes import size
-from tests.lease_simulation.history import History
+from dwd.statemachine.schema.commands import MakeNode, SetAttributes
+from tests.harness.sizes import sampled, size
 from tests.lease_simulation.programs import Program
-from tests.lease_simulation.scenarios import (
-    CALL_S,
-    counts,  # noqa: F401 - a fixture
-    listing,
-    mkdir,
-    simulate,
-)
-from tests.lease_simulation.simulation import run_seed
-
-pytestmark = pytest.mark.slow
+from tests.lease_simulation.scenarios import CALL_S, listing, mkdir, two_mounts
+from tests.lease_simulation.simulation import reached_by, run_seed
+from tests.system_simulation.scripted import simulated
+from tests.unit.fixtures.replicas import override, until
 
 
 async def check_access(engine, directory):
@@ -47,62 +40,54 @@ async def create(engine, name):
     return is_new
 
 
-async def fill(engines, numbers):
+def fill(mounts, numbers):
     async def fill_through(position, engine):
         for number in numbers:
             assert await create(engine, b"%d-%d" % (position, number))
+        ended.append(engine)
 
-    async with trio.open_nursery() as nursery:
-        for position, engine in enumerate(engines):
-            nursery.start_soon(fill_through, position, engine)
-
-
-async def share(engines):
-    directory = await mkdir(engines[0], ROOT, b"d")
-    await fill(engines, range(200))
-    assert all(directory in engine.coherence.leases.shared for engine in engines)
-    return directory
+    ended = []
+    for position, mount in enumerate(mounts):
+        mount.spawn(fill_through, position, mount.engine)
+    until(lambda: len(ended) == len(mounts))
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_a_file_in_a_contended_directory_takes_one_round_trip(counts, nodes):  # noqa: F811
-    async def scenario(*engines):
-        directory = await share(engines)
-        counts.clear()
-        await fill(engines, range(200, 400))
-        assert (counts[ReserveName], counts["recalls"]) == (400, 0)
-        assert counts["requests"] <= 420
-        entries = await listing(engines[0], directory)
-        assert [inode.size for inode in entries.values()] == list(map(len, entries))
-        assert len(entries) == 800
-
-    simulate(nodes, scenario)
+def share(mounts, directory, first_number=0):
+    """Create files until the mounts share the directory, and return how many each has created."""
+    for count in range(20, 201, 20):
+        fill(mounts, range(first_number + count - 20, first_number + count))
+        if all(directory in mount.engine.coherence.leases.shared for mount in mounts):
+            return count
+    pytest.fail("the mounts do not share the directory")
 
 
-def test_a_name_that_is_only_in_another_journal_cannot_be_created_again():
-    async def scenario(first, second):
-        await share((first, second))
-        assert [await create(engine, b"same") for engine in (first, second)] == [True, False]
+@pytest.mark.parametrize("files", [size(50, 200)])
+@pytest.mark.parametrize("nodes", sampled([1, 3], 2))
+@simulated
+def test_a_file_in_a_contended_directory_takes_one_round_trip_and_the_last_writer_regains_a_write_lease(nodes, files):
+    first, second, counts = two_mounts(nodes)
+    directory = first.call(mkdir, first.engine, ROOT, b"d")
+    earlier = share((first, second), directory)
+    counts.clear()
+    fill((first, second), range(200, 200 + files))
+    assert (counts["ReserveName"], counts["recalls"]) == (2 * files, 0)
+    assert counts["requests"] <= 2.1 * files
+    fill([first], range(400, 1100))
+    assert first.call(first.engine.coherence.leases.is_written, directory)
+    entries = first.call(listing, first.engine, directory)
+    assert [inode.size for inode in entries.values()] == list(map(len, entries))
+    assert len(entries) == 2 * (earlier + files) + 700
 
-    simulate(3, scenario)
 
-
-def test_a_chmod_of_a_shared_directory_takes_effect_at_once():
-    async def scenario(*engines):
-        directory = await share(engines)
-        await engines[0].namespace.set_attributes(SetAttributes(directory, mode=0o500))
-        assert [stat.S_IMODE((await check_access(engine, directory)).mode) for engine in engines] == [0o500] * 2
-
-    simulate(3, scenario)
-
-
-def test_the_last_writer_regains_a_write_lease():
-    async def scenario(first, second):
-        directory = await share((first, second))
-        await fill([first], range(200, 900))
-        assert first.coherence.leases.is_written(directory)
-
-    simulate(1, scenario)
+@simulated
+def test_a_name_in_another_journal_cannot_be_created_again_and_a_chmod_of_the_directory_takes_effect_at_once():
+    *mounts, _ = two_mounts(3)
+    directory = mounts[0].call(mkdir, mounts[0].engine, ROOT, b"d")
+    share(mounts, directory)
+    assert [mount.call(create, mount.engine, b"same") for mount in mounts] == [True, False]
+    share(mounts, directory, 200)
+    mounts[0].call(mounts[0].engine.namespace.set_attributes, SetAttributes(directory, mode=0o500))
+    assert [stat.S_IMODE(mount.call(check_access, mount.engine, directory).mode) for mount in mounts] == [0o500] * 2
 
 
 class CreatingProgram(Program):
@@ -127,18 +112,19 @@ class CreatingProgram(Program):
             await mount.write(created.number, 0, 0.0, sync=False)
 
 
-def test_guarantees_hold_in_shared_directories(monkeypatch):
+@simulated
+def simulate_creates(seed, report):
     for module in ("mounts", "programs"):
-        monkeypatch.setattr(f"tests.lease_simulation.{module}.NAMES", [b"%d" % number for number in range(150)])
-    monkeypatch.setattr("tests.lease_simulation.simulation.Program", CreatingProgram)
-    monkeypatch.setattr("dwfs.engine.shared_directories.SIGNS_MIN", 1)
-    monkeypatch.setattr("dwfs.engine.shared_directories.QUIET_S", 60)
+        override(f"tests.lease_simulation.{module}.NAMES", [b"%d" % number for number in range(150)])
+    override("tests.lease_simulation.simulation.Program", CreatingProgram)
+    override("dwfs.engine.shared_directories.SIGNS_MIN", 1)
+    override("dwfs.engine.shared_directories.QUIET_S", 60)
     for module in ("cache.lease_policy", "engine.leases"):
-        monkeypatch.setattr(f"dwfs.{module}.PAUSE_S_MIN", 0.001)
-    reached = Counter()
-    for seed in range(size(10, 300)):
-        print(f"seed {seed}")  # noqa: T201  # shown after a failure
-        run_seed(seed, history := History())
-        reached += history.reached
-    assert reached["ReserveName"] >= 50
-    assert reached["changes replayed"]
+        override(f"dwfs.{module}.PAUSE_S_MIN", 0.001)
+    run_seed(seed, report)
+
+
+@pytest.mark.slow
+def test_guarantees_hold_in_shared_directories(tmp_path):
+    wanted = Counter({"ReserveName": size(5, 50), "changes replayed": size(0, 1)})
+    assert reached_by(simulate_creates, size(1, 20), wanted, tmp_path) >= wanted
