@@ -236,7 +236,7 @@ def test_a_follower_whose_store_is_behind_applies_backpressure():
     cluster.converge()
 
 
-@pytest.mark.parametrize("case", sampled([(0, "log"), (0, "mark"), (2, "log"), (2, "mark")], 3), ids=str)
+@pytest.mark.parametrize("case", sampled([(0, "log"), (0, "mark"), (2, "log"), (2, "mark")], 4), ids=str)
 @simulated
 def test_a_member_with_a_full_disk_drops_out_and_catches_up(case):
     cluster, (position, file) = Cluster(3), case

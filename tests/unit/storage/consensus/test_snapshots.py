@@ -156,6 +156,7 @@ def test_replicas_take_snapshots_while_one_is_offline_and_its_startup_does_not_i
     cluster.converge()
 
 
+@pytest.mark.long
 @simulated
 def test_a_fetched_snapshot_that_became_corrupt_is_fetched_again():
     """The process died before installing it."""

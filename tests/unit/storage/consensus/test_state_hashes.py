@@ -99,6 +99,7 @@ def test_a_diverged_node_is_stopped_and_all_peers_report_it_until_it_is_removed(
     until(lambda: not any(hashes.problems for hashes in peers))
 
 
+@pytest.mark.long
 @simulated
 def test_two_diverged_replicas_both_keep_running_and_report_it():
     """Without a majority, only the operator can decide which is right."""
@@ -230,6 +231,7 @@ def test_a_tie_ends_when_another_node_stops_the_diverged_replica(receives_verdic
     assert "node 3 diverged from the majority" in problem
 
 
+@pytest.mark.long
 @simulated
 def test_a_tie_in_a_complete_window_ends_when_the_third_replica_answers():
     cluster, replies = _in_second_window(), {3: b"x" * 16}

@@ -1,5 +1,7 @@
 """A witness with two full replicas, in a simulated cluster."""
 
+import pytest
+
 from dwd.model.snapshot_policy import SnapshotPolicy
 from dwd.raft.types import InstallSnapshot
 from tests.system_simulation.scripted import simulated
@@ -36,6 +38,7 @@ def test_entries_that_only_the_witness_has_reach_the_surviving_replica():
     cluster.converge()
 
 
+@pytest.mark.long
 @simulated
 def test_a_witness_that_was_offline_catches_up_from_a_snapshot():
     """Afterwards it forms a majority with the leader."""
@@ -53,6 +56,7 @@ def test_a_witness_that_was_offline_catches_up_from_a_snapshot():
     cluster.converge()
 
 
+@pytest.mark.long
 @simulated
 def test_the_witness_breaks_the_tie_between_two_diverged_replicas():
     """Two replicas alone have no majority."""
