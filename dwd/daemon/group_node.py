@@ -69,11 +69,14 @@ async def open_group(start: GroupStart, configuration: GroupConfiguration) -> As
 
 def _link_certificates(data: Path) -> None:
     """Link to the node's cluster directory, which a standalone node does not have yet."""
+    link = data / "cluster"
     try:
-        if not (data / "cluster").is_symlink():
-            (data / "cluster").symlink_to("../../cluster")
+        if not link.is_symlink():
+            if link.is_dir():  # the data directory was copied by a program that follows links, such as scp
+                shutil.rmtree(link)
+            link.symlink_to("../../cluster")
     except OSError as error:
-        raise StoreFailed(f"{data}: {error.strerror}") from error
+        raise StoreFailed(f"{link}: {error.strerror}") from error
 
 
 def _find(data_dir: DataDirectory, start: GroupStart) -> DiscoveredVolume:

@@ -1,4 +1,6 @@
-"""Faults of disks that seeds have found."""
+"""Faults of disks and copies that seeds have found."""
+
+import shutil
 
 from dwd.model.units import MIB
 from tests.system_simulation.deployment import start_region
@@ -35,3 +37,21 @@ def test_a_cluster_does_not_report_a_lost_mirror_that_it_will_never_replace():
     sleep(5)
     disk.plug_in()
     wait_until(lambda: not _codes(node), "the volume is healthy", 30)
+
+
+@simulated
+def test_groups_start_from_a_copy_in_which_links_became_directories():
+    region = start_region(Region("east"), 3)
+    node = region.nodes[1]
+    mount = Mount("mount", region, region.nodes[0]).mount()
+    mount.mkdir("/work")
+    region.dwd("partition enable", "/work")
+    mount.mkdir("/work/a")
+    region.dwd("partition split", "/work/a")
+    node.stop()
+    copy = shutil.copytree(node.data, node.data.with_name("copy"), ignore=shutil.ignore_patterns("*.sock"))
+    shutil.rmtree(node.data)
+    copy.rename(node.data)
+    node.start()
+    wait_until(lambda: (node.data / "groups/1/mount.sock").exists(), "the group serves", 30)
+    assert (node.data / "groups/1/cluster").is_symlink()
