@@ -40,7 +40,8 @@ def start(*nodes: Node) -> None:
 def run_dwd(node: Node, *words: object) -> tuple[int, dict]:
     """Return the exit status and the output of any `dwd` command, also of one that needs no daemon."""
     process = Process(node.host, "dwd", lambda: main([*map(str, words), "--data", str(node.data), "--json"]))
-    return process.wait(), json.loads(process.stdout)
+    assert process.wait(120) is not None, f"dwd {words} has not ended"
+    return process.status, json.loads(process.stdout)
 
 
 def health_codes(node: Node) -> set[str]:

@@ -1,17 +1,13 @@
 """Network partitions, with each node in its own network namespace."""
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from tests.cluster.load import Writer, check_history
-from tests.cluster.machines import Cluster, timed
+from tests.cluster.machines import Cluster
 from tests.cluster.networks import Networks, can_make_networks
-from tests.harness.sizes import size
-from tests.harness.time_limits import time_limit
 from tests.mount.probe_assertions import assert_probes_finish
 from tests.mount.syscall_probes import create_probes, damaged_probe_files
 from tests.mount.volume import wait_until
@@ -69,32 +65,3 @@ def _has_content(path: Path, content: bytes) -> bool:
         return path.read_bytes() == content
     except OSError:
         return False
-
-
-def test_the_majority_continues_while_the_leader_is_partitioned(namespaced_cluster: Cluster) -> None:
-    """Operations on the old leader wait, and are applied once when it is reconnected."""
-    networks = namespaced_cluster.networks
-    assert networks is not None
-    paths = [machine.mount() for machine in namespaced_cluster.machines]
-    leader = namespaced_cluster.leader()
-    assert leader is not None
-    number = namespaced_cluster.machines.index(leader) + 1
-    others = [machine for machine in namespaced_cluster.machines if machine is not leader]
-    writers = [Writer(path / f"w{index}") for index, path in enumerate(paths)]
-    for writer in writers:
-        writer.start()
-    time.sleep(size(1, 2))
-    networks.cut(number)
-    took = timed((others[0].path / "after").touch)
-    time.sleep(size(2, 6))
-    networks.repair(number)
-    wait_until((leader.path / "after").exists, "the old leader sees the new file", time_limit(30))
-    time.sleep(size(1, 4))
-    for writer in writers:
-        writer.stop()
-    assert took < time_limit(20)
-    for writer in writers:
-        assert not writer.errors, writer.errors
-        for path in paths:
-            check_history(writer, path)
-    namespaced_cluster.wait_for_clean_fsck()

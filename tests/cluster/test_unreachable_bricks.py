@@ -1,28 +1,22 @@
 """Reads on a cluster that has a quorum, but too few reachable bricks for a file."""
 
-import random
-from concurrent.futures import ThreadPoolExecutor, wait
+import os
 
 import pytest
 
-from tests.mount.volume import durably, wait_until
+from tests.cluster.simulated import in_background, mount_on, start_cluster
+from tests.system_simulation.scripted import simulated
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
 
-
-def test_a_read_waits_for_the_restart_of_the_node_that_has_its_data(clusters):
-    cluster, content = clusters(), random.Random(1).randbytes(300_000)
-    cluster.begin(3)
-    reader, _, holder = cluster.machines
-    path = reader.mount() / "file"
-    wait_until(lambda: [row["state"] for row in reader.request("status")["bricks"]] == ["online"] * 6, "bricks respond")
-    reader.request("protect", "/", "3+0")
-    durably(path, content)
-    reader.unmount()  # drops the kernel's cache
-    reader.mount()
+@pytest.mark.long
+@simulated
+def test_a_read_waits_for_the_restart_of_the_node_that_has_its_data():
+    (reader, _, holder), content = start_cluster(), os.urandom(300_000)
+    reader.dwd("protect", "/", "3+0")
+    mount_on(reader).write_file("/file", content)
+    mount = mount_on(reader)
     holder.kill()
-    with ThreadPoolExecutor() as pool:
-        read = pool.submit(path.read_bytes)
-        assert not wait([read], 3).done, read.exception()
-        holder.serve()
-        assert read.result() == content
+    read = in_background(mount.read_file, "/file")
+    assert not read(3)
+    holder.start()
+    assert read() == content

@@ -2,63 +2,61 @@
 
 import pytest
 
-from tests.cluster.own_clock import set_clock
+from tests.cluster.simulated import (
+    health_codes,
+    mount_on,
+    start,
+    start_cluster,
+)
 from tests.harness.shifted_clock import ShiftedClock
 from tests.mount.volume import durably, wait_until
-
-pytestmark = [pytest.mark.slow, pytest.mark.mount]
+from tests.system_simulation import nodes
+from tests.system_simulation.scripted import simulated
 
 YEARS_NS = 3 * 365 * 86_400 * 10**9
 
 
-def _trash(machine):
-    return {entry["path"][1:] for entry in machine.request("trash ls")["entries"]}
+def _kept(node) -> tuple[set[str], set[str]]:
+    """Return the names in the trash, and those of the snapshots."""
+    trash, snapshots = node.dwd("trash ls")["entries"], node.dwd("snapshot ls")["snapshots"]
+    return {entry["path"][1:] for entry in trash}, {snapshot["name"] for snapshot in snapshots}
 
 
-def _snapshots(machine):
-    return {snapshot["name"] for snapshot in machine.request("snapshot ls")["snapshots"]}
-
-
-def _keep(machine, name, period):
+def _keep(mount, name, period):
     """Create a snapshot and a removed file that expire after a period."""
-    machine.request("trash set", "--days", period)
-    durably(machine.path / name)
-    (machine.path / name).unlink()
-    machine.request("snapshot create", name, "--expire", period)
+    mount.node.dwd("trash set", "--days", period)
+    mount.write_file(name, b"data")
+    mount.unlink(name)
+    mount.node.dwd("snapshot create", name, "--expire", period)
 
 
-def _wait_for_expiry(machine, name):
-    wait_until(lambda: name not in _trash(machine) | _snapshots(machine), f"{name} has expired")
+@simulated
+def test_only_measured_time_expires_the_trash_and_snapshots():
+    (node,) = start_cluster(1)
+    mount = mount_on(node)
+    node.dwd("user add", "backup", "--uid", "4001", "--expires", "30d")
+    _keep(mount, "present", "7d")
+    node.host.wall_offset_ns = -YEARS_NS
+    assert "DWFS_CLOCK_JUMPED" in health_codes(node)
+    _keep(mount, "past", "7d")
+    node.host.wall_offset_ns = 0
+    assert "DWFS_CLOCK_JUMPED" not in health_codes(node)
 
-
-def test_only_measured_time_expires_the_trash_and_snapshots(clusters):
-    cluster = clusters()
-    cluster.own_clocks = True
-    cluster.begin(1)
-    (machine,) = cluster.machines
-    machine.mount("-o", "noautostart")
-    machine.request("user add", "backup", "--uid", "4001", "--expires", "30d")
-    _keep(machine, "present", "7d")
-    set_clock(machine.clock, -YEARS_NS)
-    assert "DWFS_CLOCK_JUMPED" in machine.health_codes()
-    _keep(machine, "past", "7d")
-    set_clock(machine.clock, 0)
-    assert "DWFS_CLOCK_JUMPED" not in machine.health_codes()
-
-    machine.stop()
-    set_clock(machine.clock, YEARS_NS)
-    machine.serve()
-    wait_until(lambda: "DWFS_CLOCK_JUMPED" in machine.health_codes(), "the jump across the restart is reported")
-    machine.request("user credential add", "backup")
-    _keep(machine, "future", "3s")
-    set_clock(machine.clock, 0)
-    _wait_for_expiry(machine, "future")
-    assert _trash(machine) == _snapshots(machine) == {"present", "past"}
-    assert [row["state"] for row in machine.request("user credential ls", "backup")["credentials"]] == ["valid"] * 2
-    assert "DWFS_CLOCK_JUMPED" not in machine.health_codes()
+    node.stop()
+    node.host.wall_offset_ns = YEARS_NS
+    start(node)
+    nodes.wait_until(lambda: "DWFS_CLOCK_JUMPED" in health_codes(node), "the jump across the restart is reported")
+    node.dwd("user credential add", "backup")
+    _keep(mount, "future", "3s")
+    node.host.wall_offset_ns = 0
+    nodes.wait_until(lambda: _kept(node) == ({"present", "past"},) * 2, "only the last have expired")
+    assert [row["state"] for row in node.dwd("user credential ls", "backup")["credentials"]] == ["valid"] * 2
+    assert "DWFS_CLOCK_JUMPED" not in health_codes(node)
 
 
 @pytest.mark.long
+@pytest.mark.mount
+@pytest.mark.slow
 @pytest.mark.real_exec
 def test_a_cluster_that_was_created_in_the_future_works_once_the_clock_is_right(clusters, monkeypatch):
     cluster = clusters()

@@ -1,30 +1,23 @@
 """Partition commands that meet a change of the root group's leader."""
 
-import os
-import signal
-
 import pytest
 
 from dwd.model.errors import NotLeader, Stalled
 from dwd.partitions.jobs import follow
 from dwd.wire.admin.partitions import JobReport, JobRequest
+from tests.cluster.simulated import (
+    start_cluster,
+)
+from tests.system_simulation.scripted import simulated
 
 
 @pytest.mark.long
-@pytest.mark.mount
-@pytest.mark.slow
-@pytest.mark.parametrize("failure", [signal.SIGSTOP, signal.SIGKILL])
-def test_an_idempotent_command_continues_on_the_next_leader(clusters, failure):
-    cluster = clusters()
-    cluster.begin(3)
-    leader = cluster.leader()
-    follower = next(machine for machine in cluster.machines if machine is not leader)
-    os.kill(leader.pid, failure)
-    try:
-        report = follower.request("partition weigh", follower.name, "2")
-    finally:
-        leader.daemon.kill()
-        leader.daemon.wait()
+@pytest.mark.parametrize("is_killed", [False, True])
+@simulated
+def test_an_idempotent_command_continues_on_the_next_leader(is_killed):
+    leader, follower, _ = start_cluster()
+    (leader.kill if is_killed else leader.daemon.pause)()
+    report = follower.dwd("partition weigh", follower, 2)
     assert (report["node"], report["weight"]) == (follower.name, 2)
 
 

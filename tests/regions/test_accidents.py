@@ -1,49 +1,48 @@
-"""Two real regions lose nothing after a restart or a wrong clock."""
+"""Two regions lose nothing after a restart or a wrong clock."""
 
 import time
 
 import pytest
 
 from dwd.model.units import NS_PER_S
-from tests.cluster.own_clock import set_clock
-from tests.mount.volume import durably, wait_until
-from tests.regions.features import enable_active_active
-from tests.regions.sites import Site, wait_until_same
+from tests.cluster.simulated import start
+from tests.system_simulation.nodes import CommandFailed, wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import settle, start_regions
 
-_DAY_S = 86_400
+pytestmark = pytest.mark.long
 
-
-@pytest.mark.long
-def test_a_promotion_just_after_a_restart_of_the_primary_leaves_nothing_behind(two: tuple[Site, Site]) -> None:
-    primary, secondary = two
-    wait_until(lambda: "full resync from region 1 is complete" in secondary.log, "the first resync is complete", 60)
-    secondary.stop()
-    durably(primary.mount() / "last", b"only at the primary")
-    primary.unmount()
-    primary.stop()
-    secondary.serve()
-    assert secondary.refusal("region promote", "--planned") == "region-refused"
-    primary.serve()
-    assert secondary.request("region promote")["warning"] == ""
-    assert (secondary.mount() / "last").read_bytes() == b"only at the primary"
+_DAY_NS = 86_400 * NS_PER_S
 
 
-@pytest.mark.long
-def test_regions_recover_once_a_clock_is_corrected(two: tuple[Site, Site]) -> None:
-    primary, secondary = two
-    secondary.stop()
-    secondary.clock = secondary.root / "clock"
-    set_clock(secondary.clock, 0)
-    secondary.serve()
-    wait_until(lambda: secondary.rows()["home"].state == "active", "the first resync is complete", 60)
-    enable_active_active(two)
-    mounts = primary.mount(), secondary.mount()
-    set_clock(secondary.clock, 10 * _DAY_S * NS_PER_S)
-    (mounts[1] / "during").mkdir()
-    wait_until(lambda: "ahead" in primary.rows()["away"].problem, "the change is refused", 60)
-    set_clock(secondary.clock, 0)
-    wait_until((mounts[0] / "during").exists, "replication resumes", 120)
-    for site in two:
-        (site.path / site.name).mkdir()
-    wait_until_same(*mounts, 60)
-    assert all(abs((mounts[0] / site.name).stat().st_mtime - time.time()) < _DAY_S for site in two)
+@simulated
+def test_a_promotion_just_after_a_restart_of_the_primary_leaves_nothing_behind():
+    primary, secondary = start_regions("east", "west")
+    secondary.nodes[0].stop()
+    primary.mount.write_file("/last", b"only at the primary")
+    primary.mount.unmount()
+    primary.nodes[0].stop()
+    start(*secondary.nodes)
+    with pytest.raises(CommandFailed, match="region-refused"):
+        secondary.dwd("region promote", "--planned")
+    start(*primary.nodes)
+    assert secondary.dwd("region promote")["warning"] == ""
+    assert secondary.mount.read_file("/last") == b"only at the primary"
+
+
+@simulated
+def test_regions_recover_once_a_clock_is_corrected():
+    regions = primary, secondary = start_regions("east", "west")
+    primary.dwd("geo mode", "/", "active-active")
+    settle(*regions)
+    secondary.nodes[0].host.wall_offset_ns = 10 * _DAY_NS
+    secondary.mount.mkdir("/during")
+    wait_until(lambda: "ahead" in primary.row_of(secondary)["problem"], "the change is refused")
+    secondary.nodes[0].host.wall_offset_ns = 0
+    wait_until(lambda: primary.mount.exists("/during"), "replication resumes")
+    for region in regions:
+        region.mount.mkdir(f"/{region}")
+    settle(*regions)
+    assert primary.mount.listdir("/") == secondary.mount.listdir("/") == ["during", "east", "west"]
+    for inode in (primary.run(primary.state.inode, primary.find(f"/{region}")) for region in regions):
+        assert abs(inode.mtime - time.time_ns()) < _DAY_NS

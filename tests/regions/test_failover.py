@@ -1,4 +1,4 @@
-"""Automatic failover from a lost or unreachable primary, with real daemons."""
+"""Automatic failover from a lost primary, with real daemons."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -56,19 +56,3 @@ def test_a_lost_primary_is_replaced(three: tuple[Site, Site, Site]) -> None:
     first.serve()
     wait_until_same(second_mount, first.mount(), 60)
     assert _primary(first) == _primary(second)
-
-
-@pytest.mark.long
-def test_an_unreachable_primary_acknowledges_nothing(three: tuple[Site, Site, Site]) -> None:
-    """It can still connect to its peers, but they cannot fetch its changes."""
-    first, second, _ = three
-    first_mount, second_mount = _mounts(first, second)
-    wait_until_same(first_mount, second_mount)
-    first.wire.sever()
-    with pytest.raises(OSError, match=r"Input/output|Read-only"):
-        (first_mount / "never").mkdir()
-    wait_until(lambda: _primary(second)[0] == "two", "another region has taken over", _FAILOVER_TIMEOUT_S)
-    (second_mount / "new").mkdir()
-    first.wire.repair()
-    wait_until_same(second_mount, first_mount, 60)
-    assert not (second_mount / "never").exists()

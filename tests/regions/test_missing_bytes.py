@@ -1,114 +1,156 @@
-"""File data is missing in two regions and the primary is lost for good (real daemons)."""
+"""The primary is lost while other regions lack some of its file data."""
 
 import os
-import time
-from collections.abc import Callable
-from pathlib import Path
-from typing import Final
+from unittest.mock import patch
 
 import pytest
+import trio
 
+from dwd.geo.replication.feed_client import FeedClient, SourceRegion
 from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.units import KIB, MIB
-from tests.mount.volume import wait_until
-from tests.regions.sites import Site, wait_until_same
+from tests.cluster.simulated import health_codes, start
+from tests.system_simulation.deployment import start_region
+from tests.system_simulation.history import HISTORY
+from tests.system_simulation.inspection import record_daemons
+from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.nodes import CommandFailed, wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import GeoRegion, hang, lose, restore_links, settle, start_regions
 
-pytestmark = [pytest.mark.long, pytest.mark.mount, pytest.mark.slow]
+pytestmark = pytest.mark.long
 
-_PAGE: Final = 4 * KIB
-_MISSING: Final = "DWFS_BYTES_MISSING"
-_COLLECTED_S: Final = 3.0  # by then the shards of a dead segment are deleted, unless they are pinned
-
-
-def _write(path: Path, data: bytes, offset: int = 0) -> None:
-    file = os.open(path, os.O_WRONLY | os.O_CREAT)
-    try:
-        os.pwrite(file, data, offset)
-        os.fsync(file)
-    finally:
-        os.close(file)
+_PAGE = 4 * KIB
 
 
-def _read(path: Path, offset: int) -> bytes:
-    with path.open("rb", buffering=0) as file:
-        return os.pread(file.fileno(), _PAGE, offset)
+def _lacks_data(region) -> bool:
+    return "DWFS_BYTES_MISSING" in health_codes(region.nodes[0])
 
 
-def _lose_the_primary(primary: Site, *secondaries: Site) -> None:
+def _write(region, path: str, data: bytes, offset: int = 0) -> None:
+    with region.mount.open(path, os.O_WRONLY | os.O_CREAT) as file:
+        file.write(data, offset)
+        file.fsync()
+
+
+def _read_page(region, offset: int) -> bytes:
+    with region.mount.open("/file") as file:
+        return file._call.request("read", file._handle, offset, _PAGE)
+
+
+def _lose_the_primary(primary, *secondaries) -> None:
     """Kill the primary after the secondaries apply a write whose shards are lost, but not the one that replaces it."""
-    primary_mount = primary.mount()
-    primary.wire.sever()
-    _write(primary_mount / "file", os.urandom(MIB))
-    _write(primary_mount / "file", os.urandom(MIB))
-    primary.unmount()
-    primary.stop()
-    for shard in [path for brick in primary.bricks for path in brick.rglob("*") if path.stat().st_size > 256 * KIB]:
+    (node,) = primary.nodes
+    before = {shard for brick in node.bricks for shard in brick.glob("shards/*/*")}
+    lose(primary)
+    for _ in range(2):
+        primary.begin_write("/file", os.urandom(MIB))
+    node.stop()
+    for shard in {shard for brick in node.bricks for shard in brick.glob("shards/*/*")} - before:
         shard.unlink()
-    primary.serve()
-    primary.wire.repair()
-    wait_until(
-        lambda: all(_MISSING in site.health_codes() for site in secondaries),
-        "the secondaries have applied the first write",
-        40,
-    )
-    primary.kill()
+    start(node)
+    restore_links()
+    wait_until(lambda: all(map(_lacks_data, secondaries)), "the secondaries have applied the first write")
+    node.kill()
 
 
-def test_forwarded_writes_into_missing_data_reach_a_quorum(sites: Callable[[str], Site]) -> None:
+@simulated
+def test_a_promoted_region_restores_shadowed_acknowledged_data():
+    (primary, secondary), old = start_regions("east", "west", level="quorum"), os.urandom(MIB)
+    _write(primary, "/file", old)
+    primary.mount.unmount()
+    _lose_the_primary(primary, secondary)
+    secondary.dwd("region promote")
+    wait_until(lambda: not _lacks_data(secondary), "the shadowed data is restored")
+    assert secondary.mount.read_file("/file") == old
+
+
+@simulated
+def test_forwarded_writes_into_missing_data_reach_a_quorum():
     """They succeed at level quorum, although neither region will ever have the rest of the file."""
-    primary, successor, third = sites("home"), sites("heir"), sites("third")
-    for site in (successor, third):
-        site.enter(primary)
-    primary.request("geo level", "/", "local")
-    primary.request("geo writes", "/", "forward")
-    successor_mount, third_mount = successor.mount(), third.mount()
-    wait_until(
-        lambda: all(len(site.rows()) == 3 and site.rows()["home"].applied for site in (successor, third)),
-        "all regions are connected",
-        30,
-    )
-    _lose_the_primary(primary, successor, third)
-    assert "`dwd fsck` lists the files" in successor.request("region promote")["warning"]
-    successor.request("geo level", "/", "quorum")
-    wait_until(
-        lambda: third.request("geo ls")["realms"][0]["level"] == "quorum",
-        "the level is replicated to the third region",
-        30,
-    )
-    page = os.urandom(_PAGE)
-    _write(third_mount / "file", page, 16 * _PAGE)
-    _write(third_mount / "file", b"x", 32 * _PAGE + 1)
-    for mount in (third_mount, successor_mount):
-        assert _read(mount / "file", 16 * _PAGE) == page
+    primary, *others = _, successor, third = start_regions("east", "west", "south")
+    primary.dwd("geo writes", "/", "forward")
+    assert primary.make("/file")
+    _lose_the_primary(primary, *others)
+    assert "`dwd fsck` lists the files" in successor.dwd("region promote")["warning"]
+    successor.dwd("geo level", "/", "quorum")
+    settle(*others)
+    _write(third, "/file", page := os.urandom(_PAGE), 16 * _PAGE)
+    _write(third, "/file", b"x", 32 * _PAGE + 1)
+    for region in others:
+        assert _read_page(region, 16 * _PAGE) == page
         for offset in (0, 17 * _PAGE, 32 * _PAGE):
             with pytest.raises(OSError, match="Input/output error"):
-                _read(mount / "file", offset)
-    _write(third_mount / "file", os.urandom(MIB))
-    wait_until_same(successor_mount, third_mount)
-    wait_until(lambda: all(_MISSING not in site.health_codes() for site in (successor, third)), "nothing is missing")
+                _read_page(region, offset)
+    _write(third, "/file", content := os.urandom(MIB))
+    assert all(region.mount.read_file("/file") == content for region in others)
+    wait_until(lambda: not any(map(_lacks_data, others)), "nothing is missing")
 
 
-def test_a_full_resync_fetches_the_data_of_files_that_change_during_it(sites: Callable[[str], Site]) -> None:
-    """A region that is promoted right after the resync can therefore read every file.
-
-    The test writes more segments than are fetched at once.
-    """
-    primary, successor = sites("home"), sites("heir")
-    primary_mount = primary.mount()
-    contents = {f"{name:02}": os.urandom(SEGMENT_BYTES_MAX) for name in range(11)}
+def _resyncing(contents: dict[str, bytes]):
+    """Return a primary with these files, a region whose resync waits for their data, and an event to end that."""
+    record_daemons()
+    primary, secondary = (start_region(GeoRegion(name), 1) for name in ("east", "west"))
+    primary.mount.mkdir("/folder")
     for name, content in contents.items():
-        _write(primary_mount / name, content)
-    primary.wire.rate = MIB
-    successor.enter(primary)
-    wait_until(lambda: primary.wire.bytes > 256 * KIB, "the data transfer has started", 30)
-    _write(primary_mount / "slow", os.urandom(SEGMENT_BYTES_MAX))  # changes after the resync queue behind this one
-    (primary_mount / "09").unlink()
-    _write(primary_mount / "10", os.urandom(SEGMENT_BYTES_MAX))
-    time.sleep(_COLLECTED_S)
-    primary.wire.rate = 4 * SEGMENT_BYTES_MAX
-    wait_until(lambda: primary.wire.bytes > 10.5 * SEGMENT_BYTES_MAX, "most of the data is transferred", 60)
-    primary.wire.rate = SEGMENT_BYTES_MAX // 2
-    wait_until(lambda: "full resync from region 1 is complete" in successor.log, "the resync is complete", 60)
-    primary.kill()
-    successor.request("region promote")
-    assert {path.name: path.read_bytes() for path in successor.mount().iterdir() if path.name != "slow"} == contents
+        _write(primary, f"/folder/{name}", content)
+    released, fetch = trio.Event(), SourceRegion.fetch
+
+    async def fetch_later(*arguments):
+        await released.wait()
+        return await fetch(*arguments)
+
+    SourceRegion.fetch = fetch_later
+    token = primary.dwd("region token create", *primary.listen_options)["token"]
+    secondary.dwd("region add", "--token", token, *secondary.listen_options)
+    wait_until(lambda: released.statistics().tasks_waiting, "the data transfer has started")
+    return primary, secondary, released
+
+
+@simulated
+def test_a_full_resync_fetches_the_data_of_files_that_change_during_it():
+    """A region that is promoted right after the resync, before any later change arrives, can read every file."""
+    contents = {f"{name:02}": os.urandom(SEGMENT_BYTES_MAX) for name in range(11)}  # more than are fetched at once
+    primary, successor, released = _resyncing(contents)
+    primary.mount.unlink("/folder/09")
+    _write(primary, "/folder/10", os.urandom(SEGMENT_BYTES_MAX))
+    sleep(90)  # by then the shards of a dead segment are deleted, unless they are pinned
+    with patch.object(FeedClient, "run", hang):
+        successor.run(released.set)
+        wait_until(lambda: any("resync from region 1 is complete" in line for _, line in HISTORY.lines), "it has ended")
+        primary.nodes[0].kill()
+    successor.dwd("region promote")
+    assert successor.mount.listdir("/folder") == list(contents)
+    assert [name for name, content in contents.items() if successor.mount.read_file(f"/folder/{name}") != content] == []
+
+
+@simulated
+def test_forced_promotion_during_resync_leaves_an_intact_tree():
+    """Data that had not arrived is reported as missing until it is overwritten.
+
+    When the old primary returns, it quarantines what it had and converges with the new one.
+    """
+    content = os.urandom(3 * SEGMENT_BYTES_MAX)
+    primary, secondary, released = _resyncing({"large": content})
+    assert not _lacks_data(secondary)
+    (node,) = primary.nodes
+    node.stop()
+    secondary.run(released.set)
+    with pytest.raises(CommandFailed, match="--force"):
+        secondary.dwd("region promote")
+    assert "may mix two points in time" in secondary.dwd("region promote", "--force")["warning"]
+    directory, file = (f"/{name}" for name in secondary.mount.listdir("/"))
+    errors = [row for row in secondary.dwd("fsck")["findings"] if row["severity"] != "info"]
+    assert [(row["code"], row["subject"]) for row in errors] == [("missing-bytes", file)]
+    assert {directory[:12], file[:12]} == {"/lost+found-"}
+    wait_until(lambda: _lacks_data(secondary), "health reports the missing data")
+    with pytest.raises(OSError, match="Input/output error"):
+        secondary.mount.read_file(file)
+    _write(secondary, file, content[::-1])
+    _write(secondary, "/afterwards", b"written at the new home")
+    start(node)
+    wait_until(lambda: primary.find("/afterwards"), "the old primary follows")
+    settle(primary, secondary)
+    assert primary.mount.listdir("/") == secondary.mount.listdir("/")
+    assert (primary.mount.read_file(file) == content[::-1], primary.read("/afterwards")[:7]) == (True, b"written")
+    assert [kept.read_bytes() == content for kept in node.data.glob("unshipped/*/folder/large")] == [True]

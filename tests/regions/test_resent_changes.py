@@ -7,17 +7,19 @@ import pytest
 from dwd.statemachine.schema.commands import FileData
 from dwd.wire.messages import Store
 from tests.integration.mount_client import MountClient, Refused, make_file
-from tests.mount.volume import wait_until
+from tests.system_simulation.nodes import wait_until
+from tests.system_simulation.scripted import simulated
+from tests.unit.geo.daemons import start_regions
 
-pytestmark = [pytest.mark.long, pytest.mark.mount]
 
-
-def test_a_new_primary_does_not_repeat_a_change_that_the_former_one_applied(two):
-    primary, secondary = two
-    primary.request("geo writes", "/", "forward")
-    with MountClient(primary.data) as client:
+@pytest.mark.long
+@simulated
+def test_a_new_primary_does_not_repeat_a_change_that_the_former_one_applied():
+    primary, secondary = start_regions("east", "west")
+    primary.dwd("geo writes", "/", "forward")
+    with MountClient(primary.nodes[0].data) as client:
         number = client.make(b"log").number
-    with MountClient(secondary.data) as client:
+    with MountClient(secondary.nodes[0].data) as client:
 
         def append():
             file = FileData(number, inline=((0, b"x"),), mtime=time.time_ns())
@@ -29,7 +31,7 @@ def test_a_new_primary_does_not_repeat_a_change_that_the_former_one_applied(two)
             for request in requests:
                 client.call(request)
             client.reconnect()
-        secondary.request("region promote")
+        secondary.dwd("region promote")
         client.call(later := append())
         client.reconnect()
         for request in requests:
