@@ -16,13 +16,14 @@ from typing import Final
 import attrs
 
 from dwd.model.errors import DwError
-from tests.cluster.fault_run import MOUNTED, start_in_namespaces
 from tests.cluster.machines import Cluster
 from tests.cluster.mounted import Indeterminate, Journal, Mounted
 from tests.cluster.networks import Networks
 from tests.cluster.worker import Worker
 from tests.mount.volume import wait_until
 
+_NODES: Final = 5
+_MOUNTED: Final = (1, 2, 3)
 _WORK_S: Final = 2.0  # from a healthy cluster until the next kill
 _RESUMED_S_MAX: Final = 40.0
 _HEALTHY_S_MAX: Final = 90.0
@@ -81,16 +82,18 @@ class FailoverRun:
 
     def run(self) -> list[Failover]:
         """Perform all kills and return their results. Violations are recorded in the journal."""
-        with tempfile.TemporaryDirectory(prefix="dwo-") as directory:
+        with tempfile.TemporaryDirectory(prefix="dwo-", ignore_cleanup_errors=True) as directory:
             self.cluster = Cluster(Path(directory), networks=Networks())
             try:
-                start_in_namespaces(self.cluster, (), ())
+                self.cluster.networks.begin()
+                self.cluster.begin(_NODES)
+                self.cluster.machines[0].request("protect", "/", "3+2")  # one shard per node
                 return self._kill_leaders()
             finally:
                 self.journal.violations += self.cluster.end()
 
     def _kill_leaders(self) -> list[Failover]:
-        for node in MOUNTED:
+        for node in _MOUNTED:
             self.mounts[node] = Mounted(self.cluster.machines[node - 1].mount())
             self.mounts[node].mark_up()
         probers = [Prober(f"p{node}", self.journal, mounted) for node, mounted in self.mounts.items()]

@@ -87,10 +87,6 @@ class Networks:
         """Isolate a node in both directions without resetting its connections."""
         _ip("-n", self._hub, "link", "set", f"port{number}", "nomaster")
 
-    def repair(self, number: int) -> None:
-        """Reconnect an isolated node."""
-        _ip("-n", self._hub, "link", "set", f"port{number}", "master", "switch")
-
     def drop(self, sender: int, receiver: int) -> None:
         """Drop the packets from `sender` to `receiver`. The other direction is unaffected."""
         self._set_neighbor(sender, receiver, _UNUSED_MAC)

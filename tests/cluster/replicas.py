@@ -58,17 +58,6 @@ def read_replica(data: Path) -> Replica:
     return Replica(int.from_bytes(applied[:8], "big"), rows, hashed.hexdigest())
 
 
-def first_difference(path: Path, other: Path) -> str:
-    """Describe the first key on which two state stores differ."""
-    with closing(sqlite3.connect(store_of(path))) as store:
-        store.execute("ATTACH ? AS other", (str(store_of(other)),))
-        found = store.execute(
-            "SELECT hex(k) FROM (SELECT k, v FROM main.kv EXCEPT SELECT k, v FROM other.kv) UNION "
-            "SELECT hex(k) FROM (SELECT k, v FROM other.kv EXCEPT SELECT k, v FROM main.kv) LIMIT 1"
-        ).fetchall()
-    return f"row {found[0][0]}" if found else "none"
-
-
 def store_of(data: Path) -> Path:
     """Return the path of a node's state store."""
     return data / "store" / "namespace.db"

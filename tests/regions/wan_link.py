@@ -18,7 +18,7 @@ from typing import Final
 
 import attrs
 
-from tests.cluster.networks import Networks, can_make_networks
+from tests.cluster.networks import Networks
 
 _TUN: Final = Path("/dev/net/tun")
 _TUNSETIFF: Final = 0x400454CA
@@ -28,11 +28,6 @@ _SUBNET_AT: Final = 18  # the offset of the third byte of the destination addres
 HOST_AT: Final = 19  # and of the fourth
 _IN_FLIGHT_MAX: Final = 4096  # packets; any more are dropped, as in a router
 _POLL_S: Final = 0.1
-
-
-def can_make_wan_links() -> bool:
-    """Return whether this user and this kernel can create network namespaces and TUN devices."""
-    return can_make_networks() and os.access(_TUN, os.W_OK)
 
 
 @attrs.define(eq=False)

@@ -1,4 +1,4 @@
-"""The workload of a region fault run, and the check of its acknowledged writes.
+"""A workload for an active-active directory, and the check of its acknowledged writes.
 
 All data consists of unique random blocks, and no writer overwrites another's block. So regardless of renames and
 conflict copies, a block whose fsync returned must be in some file, unless its writer removed or overwrote it. A file
@@ -21,8 +21,6 @@ from typing import Final
 import attrs
 
 SHARED: Final = "shared"  # active-active
-OWNED: Final = "owned"  # single primary, level local, promoted manually
-SAFE: Final = "safe"  # single primary, level quorum, automatic failover
 _BLOCK: Final = 1024
 _BLOCKS: Final = (1, 1, 2, 4, 16, 160)  # file sizes in blocks: small files go in the log, large ones in segments
 _DIRECTORY_S: Final = 20  # after this time all writers move to a new directory, which each tries to create
@@ -134,8 +132,7 @@ class Writer:
             return
         self.written.append(attrs.evolve(written, is_alone=False))
         (self.mount / written.path).rename(self.mount / path)
-        if self.realm != OWNED:  # a lost primary quarantines unshipped files, but not unshipped renames
-            self.written[-1] = attrs.evolve(written, path=path)
+        self.written[-1] = attrs.evolve(written, path=path)
 
     def _remove(self) -> None:
         written = self._pop_own_file()
@@ -143,11 +140,6 @@ class Writer:
             self._create()
         else:
             (self.mount / written.path).unlink()
-
-
-def size_of(written: Iterable[Written]) -> int:
-    """Return the total size in bytes."""
-    return _BLOCK * sum(len(written.blocks) for written in written)
 
 
 def missing_writes(written: Iterable[Written], files: Iterable[tuple[str, bytes]]) -> list[Written]:

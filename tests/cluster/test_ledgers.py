@@ -1,4 +1,4 @@
-"""The fault schedule and the workload's checkers, tested without a cluster."""
+"""The checkers of the real-time workloads, tested without a cluster."""
 
 import errno
 import time
@@ -7,17 +7,10 @@ from random import Random
 
 import pytest
 
-from tests.cluster.fault_schedule import FaultKind, Topology, generate_schedule
 from tests.cluster.ledgers import Ledger, UncertainFile
 from tests.cluster.mounted import Indeterminate, Journal, Mounted, Violation
-from tests.cluster.registers import Client, Registers
 from tests.harness.time_limits import HANG_S
 from tests.mount.volume import wait_until
-from tests.simulation.linearizability import Operation
-from tests.simulation.registers import Act
-
-_SITE = Topology(5, (1, 2, 3), (3, 5), (4, 5))
-_LONG_S = 1800.0
 
 
 @pytest.fixture
@@ -26,20 +19,6 @@ def mounted(tmp_path: Path) -> Mounted:
     mounted = Mounted(tmp_path)
     mounted.mark_up()
     return mounted
-
-
-def test_the_schedule_is_determined_by_the_seed() -> None:
-    assert generate_schedule(7, _LONG_S, _SITE) == generate_schedule(7, _LONG_S, _SITE)
-    assert generate_schedule(7, _LONG_S, _SITE) != generate_schedule(8, _LONG_S, _SITE)
-
-
-def test_a_long_schedule_has_every_fault_kind_in_order_on_eligible_nodes() -> None:
-    schedule = generate_schedule(1, _LONG_S, _SITE)
-    assert {fault.kind for fault in schedule} == set(FaultKind)
-    assert all(fault.node in _SITE.candidates(fault.kind) for fault in schedule)
-    assert [fault.at for fault in schedule] == sorted(fault.at for fault in schedule)
-    assert all(fault.other != fault.node for fault in schedule)
-    assert all((sum(fault.flap_intervals) >= fault.lasts) == (fault.kind is FaultKind.FLAP) for fault in schedule)
 
 
 @pytest.mark.parametrize(
@@ -123,22 +102,3 @@ def test_a_ledger_detects_lost_changed_and_unexpected_files(mounted: Mounted) ->
     path.with_name("more").touch()
     with pytest.raises(Violation):
         ledger.check(mounted.path)
-
-
-def test_the_register_checker_accepts_real_histories_and_rejects_a_stale_read(mounted: Mounted) -> None:
-    journal, registers = Journal(), Registers()
-    registers.begin(mounted.path)
-    clients = [Client(f"c{number}", journal, mounted, registers, Random(number)) for number in range(2)]
-    for client in clients:
-        client.start()
-    time.sleep(0.5)
-    for client in clients:
-        client.stop()
-        assert client.has_ended(HANG_S)
-    assert registers.evaluate(journal) == 0
-    assert journal.violations == []
-    registers.note("r9-9", Operation(1, 2, Act.PUT, 5, 0, None))
-    registers.note("r9-9", Operation(3, 4, Act.PUT, 6, 0, None))
-    registers.note("r9-9", Operation(5, 6, Act.GET, 0, 0, 5))
-    registers.evaluate(journal)
-    assert len(journal.violations) == 1
