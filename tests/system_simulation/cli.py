@@ -12,6 +12,7 @@ from functools import partial
 
 from tests.system_simulation import runner
 from tests.system_simulation.plan import KINDS, TOPOLOGIES, Plan, choose
+from tests.system_simulation.reduction import reduce
 from tests.system_simulation.reverts import REVERTS, revert
 
 _clock = time.monotonic  # the real one
@@ -46,21 +47,6 @@ def _run_of(plan: Plan) -> tuple[int, runner.Script]:
     from tests.system_simulation.simulation import simulate
 
     return plan.seed, partial(simulate, plan)
-
-
-def reduce(plan: Plan, failure: runner.Outcome) -> tuple[Plan, runner.Outcome]:
-    """Leave out ever smaller runs of steps while the same rule is broken."""
-    size = len(plan.steps)
-    while size:
-        numbers, start = [step.number for step in plan.steps], 0
-        while start < len(numbers):
-            kept = numbers[:start] + numbers[start + size :]
-            if (outcome := runner.run(*_run_of(plan.only(kept)))).rule == failure.rule:
-                plan, failure, numbers = plan.only(kept), outcome, kept
-            else:
-                start += size
-        size //= 2
-    return plan, failure
 
 
 def _replay_command(plan: Plan, reverted: str | None) -> str:
@@ -113,7 +99,10 @@ def main() -> int:
         plan = started[outcome.seed]
         reached.update(outcome.reached)
         passed += not outcome.rule
-        _report(*(reduce(plan, outcome) if outcome.rule and options.reduce else (plan, outcome)), options)
+        if outcome.rule and options.reduce:
+            _report(*reduce(plan, outcome, lambda smaller: runner.run(*_run_of(smaller))), options)
+        else:
+            _report(plan, outcome, options)
         if outcome.rule:
             failed.append(plan.seed)
             if options.first:

@@ -86,7 +86,8 @@ class Fault:
     def _node(self, *, in_cluster: bool = False, with_data: bool = False) -> Node:
         """Choose a node, and half of the time a leader."""
         regions = self._deployment.data_regions if with_data else self._deployment.regions
-        region = self._draw.choice([region for region in regions if len(region.nodes) > 1 or not in_cluster])
+        nodes = [node for region in regions if len(region.nodes) > 1 or not in_cluster for node in region.nodes]
+        region = self._draw.choice(nodes).region
         if len(region.nodes) > 1 and self._draw.random() < 0.5 and not self._busy:
             with suppress(CommandFailed):
                 return self._claim([region.leader()])
@@ -269,13 +270,15 @@ class Fault:
             disk.plug_in()
 
     def flapping_disk(self) -> None:
-        """A disk that is missing and failing in turn has been offline all the time, so its repair must begin."""
+        """A disk that is missing and hung in turn has been offline all the time, so its repair must begin."""
         node, disk = self._disk()
         with self._during(disk.path):
-            began, disk.is_failing = now(), True
+            began = now()
             while now() < began + self._seconds:
                 disk.unplug()
+                disk.recover()
                 sleep(self._draw.uniform(5, 20))
+                disk.is_hung, disk.is_failing = self._draw.random() < 0.7, True
                 disk.plug_in()
                 sleep(self._draw.uniform(5, 20))
             if now() > began + healing.GRACE_S + 30 and self._disturbances.faults_since(began) == 1:
@@ -309,31 +312,31 @@ class Fault:
         with self._during(disk.path):
             disk.replace()
             sleep(self._seconds)
+            self._workload.stream(self._draw.choice((0.0, 1.0, 1.0)))
             for brick in bricks:
-                self._workload.burst()
                 wait_until(
                     lambda brick=brick: node.dwd("brick replace", brick, path), f"brick {brick} is replaced", 300
                 )
 
     def damaged_shards(self) -> None:
-        """Corrupt or delete some shards of one disk, and scrub. A first repair may lack space, or lose its leader."""
+        """Corrupt or delete some shards of one disk, and scrub. A first repair may lack a node, or lose its leader."""
         node, disk = self._disk()
         region, shards = node.region, sorted(disk.path.glob("brick/shards/*/*"))
-        full = [disk for node in region.nodes for disk in node.disks] if self._draw.random() < 0.5 else []
-        with self._during(disk.path, lambda _: bool(full)):
+        leader = wait_until(region.leader, "a node leads") if len(region.nodes) > 2 else node
+        others = [other for other in region.nodes if other not in {node, leader}]
+        absent = self._draw.sample(others, bool(others) and self._draw.random() < 0.7)
+        with self._during(disk.path, lambda _: bool(absent)):
             for shard in self._draw.sample(shards, min(len(shards), self._draw.choice((1, 5, 50)))):
                 HISTORY.note(f"damages {shard}", source="fault")
                 self._damage(shard)
-            for other in full:
-                other.leave_free(0)
-            with suppress(CommandFailed):
-                region.dwd("scrub start")
-            for _ in range(self._draw.choice((0, 2, 4)) * (len(region.nodes) > 1)):
-                sleep(self._seconds / 4)
+            with isolated(other.host for other in absent):
                 with suppress(CommandFailed):
-                    region.dwd("node transfer", self._draw.choice(region.nodes).name)
-            for other in full:
-                other.leave_free(None)
+                    leader.dwd("scrub start")
+                sleep(self._seconds)
+            for successor in (self._draw.choice(region.nodes), leader) if others else ():
+                sleep(self._draw.uniform(1, 5))
+                with suppress(CommandFailed):
+                    leader.dwd("node transfer", successor.name)
             wait_until(lambda: region.dwd("scrub start", "--wait"), "a scrub has ended", 600)
 
     def _damage(self, shard: Path) -> None:
@@ -368,13 +371,15 @@ class Fault:
         directories = [node.data, *(node.bricks if not is_alone and self._draw.random() < 0.5 else ())]
         copies = ROOT / f"copy-{self._step.number}"
         for index, directory in enumerate(directories):
-            shutil.copytree(directory, copies / str(index), ignore=shutil.ignore_patterns("*.sock", "*-shm"))
+            shutil.copytree(
+                directory, copies / str(index), symlinks=True, ignore=shutil.ignore_patterns("*.sock", "*-shm")
+            )
         sleep(self._seconds)
         with self._without(node):
             node.kill()
             for index, directory in enumerate(directories):
                 shutil.rmtree(directory)
-                shutil.copytree(copies / str(index), directory)
+                shutil.copytree(copies / str(index), directory, symlinks=True)
             shutil.rmtree(copies)
             node.start()
 

@@ -25,7 +25,7 @@ _FAULTS = {
     "full disks": (2, 5, 40),
     "full metadata disk": (1, 5, 40),
     "lost disk": (3, 1, 20),
-    "damaged shards": (3, 2, 12),
+    "damaged shards": (3, 5, 25),
     "lost node": (1, 1, 20),
     "clock jump": (2, 5, 60),
     "old copy": (2, 3, 30),

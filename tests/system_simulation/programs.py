@@ -18,6 +18,7 @@ from tests.system_simulation.nodes import Region
 
 _OUTAGE_ERRORS = {errno.EIO, errno.ENOTCONN, errno.ENOSPC, errno.EROFS, errno.ESTALE}
 _FILES_MAX = 8  # that one program keeps changing
+_SHARDED_BYTES = 128 * 1024
 _RECORD_BYTES = 24
 LOG, COUNTER = f"{DIRECTORIES[0]}/log", f"{DIRECTORIES[0]}/counter"
 
@@ -43,6 +44,7 @@ class Workload:
         self.counts: set[int] = set()  # that programs have stored under it
         self.is_stopping = False
         self.slowdown = 1.0
+        self.streams_until = 0.0
         self.pause_s = 6 * len(deployment.plan.mounts) / deployment.plan.operations_per_s
         self.hurry = Waiters()
         self._programs: list[Program] = []
@@ -64,6 +66,11 @@ class Workload:
         for program in self._programs:
             program.hurry()
         self.hurry.notify()
+
+    def stream(self, seconds: float) -> None:
+        """Have the writers create one file after another."""
+        self.streams_until = now() + seconds
+        self.burst()
 
     def stop(self, seconds: float) -> None:
         self.is_stopping, deadline = True, now() + seconds
@@ -153,15 +160,25 @@ class Writer(Program):
         self._files: list[FileModel] = []
         self._names = 0
 
+    def hurry(self) -> None:
+        super().hurry()
+        self._hurried += now() < self._workload.streams_until
+
     def step(self) -> None:
-        self._files = [file for file in self._files if file.is_settled and file.data is not None]
+        while now() < self._workload.streams_until:
+            self._create(self._draw.choice(DIRECTORIES), self._draw.randbytes(_SHARDED_BYTES))
+        self._forget_unsettled()
         changes = (self._overwrite, self._replace, self._truncate, self._remove, self._move)
         if not self._files or (len(self._files) < _FILES_MAX and self._draw.random() < 0.5):
             self._draw.choices((self._create, self._create_without_sync), (4, 1))[0](self._draw.choice(DIRECTORIES))
         else:
             self._draw.choice(changes)(self._draw.choice(self._files))
+        self._forget_unsettled()
+
+    def _forget_unsettled(self) -> None:
         for file in self._files:
             file.versions[-1].has_failed = file.versions[-1].is_in_progress
+        self._files = [file for file in self._files if file.is_settled and file.data is not None]
 
     def _new_file(self, directory: str) -> FileModel:
         self._names += 1
@@ -169,8 +186,8 @@ class Writer(Program):
         self._files.append(file)
         return file
 
-    def _create(self, directory: str) -> FileModel:
-        file, data = self._new_file(directory), new_content(self._draw)
+    def _create(self, directory: str, data: bytes = b"") -> FileModel:
+        file, data = self._new_file(directory), data or new_content(self._draw)
         with self._attempt(f"create {file.path}, {describe(data)}"):
             file.begin(data)
             with self._mount.open(file.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as opened:

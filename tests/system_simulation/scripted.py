@@ -28,7 +28,12 @@ def _server() -> subprocess.Popen:
     return server
 
 
-def simulated(test: Callable[..., None]) -> Callable[..., None]:
+def breaks(rule: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Like `simulated`, for a test that plants a bug. The run must break this rule."""
+    return functools.partial(simulated, expected_rule=rule)
+
+
+def simulated(test: Callable[..., None], expected_rule: str = "") -> Callable[..., None]:
     """Run a test in a new simulation. It can take parameters, but no fixtures, and may patch anything for good.
 
     DWFS_TEST_SEED chooses another schedule, and DWFS_TEST_TRACE=1 prints every line of the history.
@@ -49,7 +54,7 @@ def simulated(test: Callable[..., None]) -> Callable[..., None]:
             print(outcome.story(with_details=True))
         elif outcome.rule:
             print(*outcome.story().splitlines()[-_STORY_LINES:], sep="\n")
-        if outcome.rule:
-            pytest.fail(f"{outcome.rule}: {outcome.violation}", pytrace=False)
+        if outcome.rule != expected_rule:
+            pytest.fail(f"{outcome.rule or 'no rule was broken'}: {outcome.violation}", pytrace=False)
 
     return pytest.mark.slow(run)

@@ -53,5 +53,5 @@ def test_groups_start_from_a_copy_in_which_links_became_directories():
     shutil.rmtree(node.data)
     copy.rename(node.data)
     node.start()
-    wait_until(lambda: (node.data / "groups/1/mount.sock").exists(), "the group serves", 30)
+    wait_until((node.data / "groups/1/mount.sock").exists, "the group serves", 30)
     assert (node.data / "groups/1/cluster").is_symlink()

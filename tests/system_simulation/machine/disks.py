@@ -96,8 +96,7 @@ class Disk:
     def replace(self) -> None:
         """Lose the contents for good, and mount an empty disk. Open files fail."""
         self.unplug()
-        lost = _DISKS[self._aside.stat().st_dev] = copy.copy(self)  # it stays mounted, so its st_dev is not reused
-        lost.path = self._aside
+        _DISKS[self._aside.stat().st_dev] = copy.copy(self)  # it stays mounted, so that its st_dev is not reused
         self.is_absent = False
         self._format()
 
@@ -120,14 +119,17 @@ def number_of(device: int) -> int:
     return _DISKS[device].number if device in _DISKS else 0
 
 
+def _is_main_thread() -> bool:
+    return next(iter(current_process().threads)) is SCHEDULER.thread
+
+
 def _on_disk(call: Callable[..., object], share: float) -> Callable[..., object]:
     """Wrap a system call on a descriptor. An event loop only uses the page cache, except when it syncs."""
 
     def wrapped(descriptor: int, *arguments: object) -> object:
         disk = _DISKS.get(os.fstat(descriptor).st_dev)
         if disk is not None and not current_process().name.startswith("simulator"):
-            is_main_thread = next(iter(current_process().threads)) is SCHEDULER.thread
-            disk.access(0.0 if is_main_thread and share < 1 else share)
+            disk.access(0.0 if share < 1 and _is_main_thread() else share)
         return call(descriptor, *arguments)
 
     return wrapped
@@ -148,8 +150,9 @@ def _sync(file: object) -> None:
 def _require_working(path: object) -> None:
     if isinstance(path, int) or current_process() is None or current_process().name == "simulator":
         return
-    if any(disk.is_failing and Path(os.fsdecode(path)).is_relative_to(disk.path) for disk in _DISKS.values()):
-        raise OSError(errno.EIO, os.strerror(errno.EIO), path)
+    for disk in [disk for disk in _DISKS.values() if (disk.is_failing or disk.is_hung) and not disk.is_absent]:
+        if Path(os.fsdecode(path)).is_relative_to(disk.path):
+            disk.access(0.0 if _is_main_thread() else 0.1)
 
 
 def _open_stream(file: object, *arguments: object, **options: object) -> io.IOBase:
