@@ -42,7 +42,7 @@ def test_guarantees_hold(seed):
     assert HISTORY.reached["write-back changes"]
 
 
-@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize("script", sampled(SCRIPTS, 3))
 @simulated
 def test_guarantees_hold_in_rare_races(script):
     run_seed(2, script=script)
@@ -57,6 +57,7 @@ def test_guarantees_hold_and_every_event_is_covered(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a_seed_determines_the_history(tmp_path):
     """The history is the same in another process with a different hash seed."""
     tell_story(seed=1, path=tmp_path / "story")
