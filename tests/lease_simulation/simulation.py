@@ -239,7 +239,9 @@ class Simulation:
         links = [(mount.host, node.host) for node in self._cluster.nodes]
         directions = self._rng.choice(((1,), (-1,), (1, -1)))
         with (
-            isolated([mount.node.host]) if mount.node else blocked(link[::way] for link in links for way in directions)
+            isolated([mount.node.host])
+            if mount.node
+            else blocked(link[::step] for link in links for step in directions)
         ):
             sleep(seconds)
         if self._rng.random() < 0.3 and mount in self._mounts and not self._has_exclusive_mount():

@@ -29,7 +29,7 @@ def simulate(seed, report):
 
 
 @simulated
-def tell_story(seed, path):
+def write_story(seed, path):
     run_seed(seed, is_brief=True)
     path.write_text("\n".join(line for _, line in HISTORY.lines))
 
@@ -60,7 +60,7 @@ def test_guarantees_hold_and_every_event_is_covered(tmp_path):
 @pytest.mark.long
 def test_a_seed_determines_the_history(tmp_path):
     """The history is the same in another process with a different hash seed."""
-    tell_story(seed=1, path=tmp_path / "story")
+    write_story(seed=1, path=tmp_path / "story")
     command = (sys.executable, "-m", "tests.lease_simulation.cli", "--seeds", "1", "--brief", "--story")
     story = subprocess.check_output(command, cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": "random"}, text=True)
     assert story.startswith((tmp_path / "story").read_text())
