@@ -5,10 +5,11 @@ from functools import partial
 from pathlib import Path
 
 from dwd.model.protection import parse_protection
-from tests.system_simulation.deployment import DIRECTORIES, Deployment
+from tests.system_simulation.deployment import DIRECTORIES, SHARED, Deployment
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.machine.disks import Disk
 from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.model import describe
 from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_until
 from tests.system_simulation.programs import COUNTER, LOG, Workload, check_log, read_or_none
@@ -18,10 +19,11 @@ _RETURN_S = (800.0, 250.0)  # more than a period of the slowest repair
 _SPACE_S = (4000.0, 400.0)  # more than a sweep, and its second check
 
 # These record the past, or wait for an operator's decision.
-_LASTING_CODES = {
+_HISTORICAL_CODES = {
     *("DWFS_PRIVILEGE_CHANGED", "DWFS_CLOCK_JUMPED", "DWFS_LOCKS_LOST", "DWFS_CHANGES_UNAPPLIED", "DWFS_ANOMALY"),
     *("DWFS_REGION_UNSHIPPED", "DWFS_UNKNOWN_SHARDS", "DWFS_VOLUME_FILLS", "DWFS_MASS_DELETION", "DWFS_MASS_REWRITE"),
     *("DWFS_SLO_BUDGET_EXHAUSTED", "DWFS_SLO_BUDGET_LOW", "DWFS_SLO_FAST_BURN", "DWFS_SLO_SLOW_BURN"),
+    "DWFS_REGION_CONFLICTS",
     *("DWFS_SCRUB_LATE", "DWFS_TRASH_PURGED_EARLY", "DWFS_AUDIT_GAP", "DWFS_RETENTION_CLOCK_BEHIND"),
 }
 
@@ -38,7 +40,7 @@ def shards_on_disks(region: Region) -> dict[str, dict[int, list[tuple[Node, Path
 
 def _problem(node: Node) -> str:
     status = node.dwd("status")
-    findings = [found for found in node.dwd("health detail")["findings"] if found["code"] not in _LASTING_CODES]
+    findings = [found for found in node.dwd("health detail")["findings"] if found["code"] not in _HISTORICAL_CODES]
     if findings:
         return "; ".join(f"{found['code']}: {found['evidence']}" for found in findings)
     if node.region.is_witness or (status["healing"]["state"] == "whole" and not status["conversions"]):
@@ -132,6 +134,17 @@ def check_contents(workload: Workload, mount: Mount) -> None:
     for snapshot in workload.snapshots:
         for expected in snapshot.expected if snapshot.region is mount.region else ():
             workload.read_snapshot(mount, snapshot, expected)
+
+
+def check_convergence(workload: Workload, mounts: list[Mount]) -> None:
+    """Every region has the same active-active files, and each synced content is in one of them."""
+    first, *others = ({name: mount.read_file(f"{SHARED}/{name}") for name in mount.listdir(SHARED)} for mount in mounts)
+    for other in others:
+        differing = sorted(name for name in first | other if first.get(name) != other.get(name))
+        HISTORY.require(not differing, "regions converge", f"the regions differ in {differing}")
+    for data in workload.shared:
+        HISTORY.require(data in first.values(), "acknowledged data is readable", f"no file has {describe(data)}")
+    HISTORY.reached["conflict copies"] += sum("conflict" in name for name in first)
 
 
 def check_fsck(region: Region) -> None:

@@ -88,13 +88,13 @@ def main() -> int:
     options = parser.parse_args()
     if not (options.seeds or options.minutes):
         parser.error("give --seeds or --minutes")
-    plans, started, passed, failed, reached = _plans(options), {}, 0, [], Counter()
     if options.plan:
-        print(*itertools.islice(plans, len(options.seeds or [0])), sep="\n\n")
+        print(*itertools.islice(_plans(options), len(options.seeds or [0])), sep="\n\n")
         return 0
     if options.revert:
         revert(options.revert)
     runner.prepare()
+    plans, started, passed, failed, reached = _plans(options), {}, 0, [], Counter()
     for outcome in runner.run_all((_run_of(started.setdefault(plan.seed, plan)) for plan in plans), options.jobs):
         plan = started[outcome.seed]
         reached.update(outcome.reached)

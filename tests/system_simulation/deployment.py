@@ -14,6 +14,7 @@ from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_unti
 from tests.system_simulation.plan import Plan
 
 DIRECTORIES = ("/work/a", "/work/b", "/work/c")  # with groups, each is a partition
+SHARED = "/shared"  # the active-active realm
 
 # Only timers that decide when background work starts, never a lease or timeout on which correctness depends
 _SHORT_TIMERS = {
@@ -138,6 +139,9 @@ class Deployment:
         mount.sync_directory("/work")
         if self.plan.has_groups:
             region.dwd("partition split", DIRECTORIES[0])
+        if self.plan.has_active_active:
+            mount.mkdir(SHARED)
+            region.dwd("geo mode", SHARED, "active-active")
         if self.plan.has_trash:
             region.dwd("trash set", "--days", 7)
 
@@ -145,6 +149,6 @@ class Deployment:
         """Return the region that a running region names as the primary."""
         for region in self.regions if len(self.regions) > 1 else ():
             with suppress(CommandFailed):
-                home = region.dwd("geo ls")["realms"][0]["home"]
-                return next(region for region in self.regions if home in {region.name, region.name_in_group})
+                primary = region.dwd("geo ls")["realms"][0]["home"]
+                return next(region for region in self.regions if primary in {region.name, region.name_in_group})
         return self.regions[0]

@@ -68,7 +68,7 @@ class Fault:
 
     def inject(self) -> None:
         try:
-            getattr(self, self._step.kind.replace(" ", "_").replace("-", "_"))()
+            getattr(self, self._step.kind.replace(" ", "_"))()
         except _NoTarget:
             HISTORY.note(f"{self._step.kind} has no target", source="fault")
         else:
@@ -197,7 +197,7 @@ class Fault:
         with self._without(node := self._node(in_cluster=True)), isolated([node.host]):
             sleep(self._seconds)
 
-    def one_way_partition(self) -> None:
+    def asymmetric_partition(self) -> None:
         node, direction = self._node(in_cluster=True), self._draw.choice((1, -1))
         with self._without(node), blocked((node.host, other)[::direction] for other in self._deployment.hosts):
             sleep(self._seconds)

@@ -60,12 +60,12 @@ class Observation:
         if data in possible:
             return ""
         may_be_mixed = self.is_changing or self.first + len(versions) > self.known
-        if data is not None and may_be_mixed and _is_mixture(data, list(filter(None, possible))):
+        if data is not None and may_be_mixed and _has_only_blocks_of(data, list(filter(None, possible))):
             return ""
         return f"{self.file.path} is {describe(data)}, but should be {' or '.join(map(describe, possible))}"
 
 
-def _is_mixture(data: bytes, contents: list[bytes]) -> bool:
+def _has_only_blocks_of(data: bytes, contents: list[bytes]) -> bool:
     """Return whether each block comes from one of the contents, or from a hole in a file that is being written."""
     blocks = ((start, data[start : start + _BLOCK_BYTES]) for start in range(0, len(data), _BLOCK_BYTES))
     return len(data) <= max(map(len, contents), default=0) and all(

@@ -28,7 +28,7 @@ class CommandFailed(Exception):
         self.code = code
 
 
-def wait_until(condition: Callable[[], object], what: str, seconds: float = 120.0, rule: str = "progress"):
+def wait_until(condition: Callable[[], object], claim: str, seconds: float = 120.0, rule: str = "progress"):
     """Return the first true result of a condition. A failed command counts as false."""
     began, problem, noted = now(), "", None
     while True:
@@ -37,9 +37,9 @@ def wait_until(condition: Callable[[], object], what: str, seconds: float = 120.
                 return result
         except CommandFailed as failure:
             problem = f": {failure}"
-        HISTORY.require(now() < began + seconds, rule, f"after {seconds:.0f} s, it is not true that {what}{problem}")
+        HISTORY.require(now() < began + seconds, rule, f"after {seconds:.0f} s, it is not true that {claim}{problem}")
         if problem != noted and now() > began + _NOTE_S:
-            HISTORY.note(f"still waits until {what}{problem}")
+            HISTORY.note(f"still waits until {claim}{problem}")
             noted = problem
         sleep(min(max(0.2, (now() - began) / 4), 20.0))
 

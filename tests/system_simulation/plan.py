@@ -14,7 +14,7 @@ _FAULTS = {
     "crash host": (3, 2, 70),
     "reset connections": (1, 0, 0),
     "isolate": (3, 1, 70),
-    "one-way partition": (3, 1, 50),
+    "asymmetric partition": (3, 1, 50),
     "partition": (2, 1, 50),
     "slow network": (1, 5, 40),
     "slow disk": (2, 5, 40),
@@ -57,7 +57,7 @@ _COMMANDS = {
 }
 _ADDED_NODES_MAX = 2
 KINDS = (*_FAULTS, *_COMMANDS)
-_OF_CLUSTERS = {"isolate", "one-way partition", "partition", "lost node", "transfer", "add node"}
+_OF_CLUSTERS = {"isolate", "asymmetric partition", "partition", "lost node", "transfer", "add node"}
 _OF_GROUPS = {"pause group", "kill group", "split", "move"}
 _OF_REGIONS = {"isolate region", "kill region", "pause region", "promote"}
 
@@ -87,6 +87,7 @@ class Plan:
     compresses: bool
     has_groups: bool
     has_trash: bool
+    has_active_active: bool  # a realm in which both regions write
     allows_degraded_writes: bool
     has_short_timers: bool
     snapshot_entries: int  # of the Raft log
@@ -131,6 +132,7 @@ def choose(seed: int) -> Plan:
         compresses=draw.random() < 0.25,
         has_groups=has_groups,
         has_trash=topology != "regions" and draw.random() < 0.2,
+        has_active_active=topology == "regions" and seed % 3 == 2,
         allows_degraded_writes=draw.random() < 0.5,
         has_short_timers=has_short_timers,
         snapshot_entries=draw.choice((100, 1000, 100_000)),

@@ -5,10 +5,10 @@ import os
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from tests.system_simulation.deployment import DIRECTORIES, Deployment
+from tests.system_simulation.deployment import DIRECTORIES, SHARED, Deployment
 from tests.system_simulation.disturbances import Disturbances
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.machine.scheduler import Process, Waiters, now, sleep
@@ -42,6 +42,7 @@ class Workload:
         self.records: dict[bytes, bool] = {}  # of the log, and whether each was synced
         self.grants: list[float] = []  # when a program got the counter's lock
         self.counts: set[int] = set()  # that programs have stored under it
+        self.shared: list[bytes] = []  # the contents that were synced in the active-active realm
         self.is_stopping = False
         self.slowdown = 1.0
         self.streams_until = 0.0
@@ -57,7 +58,7 @@ class Workload:
         sleep(2.0)  # until other regions have them
         for mount in self.deployment.mounts:
             kinds = (Writer, Reader, Appender, *[Locker] * (mount.region is self.deployment.regions[0]))
-            for kind in kinds:
+            for kind in (*kinds, *[Rival] * self.deployment.plan.has_active_active):
                 self._programs.append(program := kind(self, mount))
                 self._processes.append(Process(mount.host, program.name, program.run))
 
@@ -297,6 +298,18 @@ class Appender(Program):
             log.write(record)
             log.fsync()
             records[record] = True
+
+
+class Rival(Program):
+    """Creates files in the active-active realm, under names that the other region uses at the same time."""
+
+    def step(self) -> None:
+        path, data = f"{SHARED}/item{now() // 3:.0f}", new_content(self._draw)
+        with self._attempt(f"create {path}, {describe(data)}"), suppress(FileExistsError):
+            with self._mount.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as opened:
+                opened.write(data)
+                opened.fsync()
+            self._workload.shared.append(data)
 
 
 def check_log(workload: Workload, data: bytes) -> None:

@@ -1,5 +1,6 @@
 """Runs, each in a forked copy of an interpreter that has the simulated machine installed."""
 
+import ctypes
 import logging
 import os
 import pickle
@@ -15,6 +16,8 @@ from dataclasses import dataclass, field
 # The real functions, which installation replaces
 _fork, _exit, _kill, _set_handler, _clock = os.fork, os._exit, os.kill, signal.signal, time.monotonic
 
+_SET_PARENT_DEATH_SIGNAL = 1
+_SIMULATED_S_MAX = 6 * 3600
 _WATCH_S = 60  # of processor time
 _PROGRESS_S_MIN = 0.1  # of simulated time; a run that advances less in that time is stuck in a loop
 
@@ -72,11 +75,13 @@ def _simulate(seed: int, script: Script, report: Callable[[Outcome], None]) -> N
             finish()
         watched_s = SCHEDULER.now
 
+    disks.isolate()
+    ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
+    SCHEDULER.at(_SIMULATED_S_MAX, lambda: HISTORY.record_violation("every run ends", "the script still waits"))
     began, watched_s = _clock(), 0.0
     for number in (signal.SIGVTALRM, signal.SIGQUIT):
         _set_handler(number, check_progress)
     signal.setitimer(signal.ITIMER_VIRTUAL, _WATCH_S, _WATCH_S)
-    disks.isolate()
     entropy.seed(seed)
     SCHEDULER.random.seed(f"scheduler {seed}")
     SCHEDULER.at_exit.append(check_exit)

@@ -107,9 +107,12 @@ class Simulation:
         for mount in deployment.mounts:
             wait_until(mount.try_to_mount, f"{mount} is mounted again")
         checks.wait_for_replication(deployment)
-        for region in deployment.data_regions:
-            checks.check_contents(self._workload, next(mount for mount in deployment.mounts if mount.region is region))
-            checks.check_fsck(region)
+        mounts = list({mount.region: mount for mount in reversed(deployment.mounts)}.values())
+        for mount in mounts:
+            checks.check_contents(self._workload, mount)
+            checks.check_fsck(mount.region)
+        if self._plan.has_active_active:
+            checks.check_convergence(self._workload, mounts)
         HISTORY.note("the contents are right")
         checks.check_space_returns(deployment)
         HISTORY.note("space has returned")

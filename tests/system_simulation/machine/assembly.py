@@ -53,7 +53,8 @@ def install() -> None:
             assert isinstance(variables[name], factory)
             SCHEDULER.process_globals.append((variables, name, factory))
     entropy.fix_hashes(("dwd", "dwfs"))
-    gc.freeze = gc.enable = lambda: None
+    gc.freeze()
+    gc.freeze = gc.enable = gc.collect = lambda *_: None  # the scheduler decides when to collect
 
 
 def _install_in_trio() -> None:

@@ -22,6 +22,7 @@ from tests.system_simulation.machine.sockets import FIRST_DESCRIPTOR, add_descri
 ROOT = Path("/run")  # the same in every run, because paths are hashed and stored
 _NEW_MOUNTS, _NEW_USERS, _NEW_NETWORK = 0x20000, 0x10000000, 0x40000000
 _REMOUNT, _MOVE, _RECURSIVE, _PRIVATE = 0x20, 0x2000, 0x4000, 0x40000
+_DETACH = 2
 _CACHE_HITS = 0.8
 _CACHE_MISS_S = 100e-6
 _LIBC = ctypes.CDLL(None, use_errno=True)
@@ -54,6 +55,9 @@ def isolate() -> None:
         for name, text in (("setgroups", "deny"), ("uid_map", f"0 {user} 1"), ("gid_map", f"0 {group} 1")):
             Path("/proc/self", name).write_text(text, encoding="ascii")
     _mount("none", Path("/"), _RECURSIVE | _PRIVATE)
+    for fields in [line.split() for line in Path("/proc/self/mounts").read_bytes().splitlines()][::-1]:
+        if fields[2].startswith(b"fuse.") and not user:  # this copy would keep a real mount from ending
+            _LIBC.umount2(fields[1].decode("unicode_escape").encode("latin-1"), _DETACH)
     _mount("simulation", ROOT)
 
 
@@ -70,33 +74,35 @@ class Disk:
     def _format(self) -> None:
         _mount("disk", self.path, options=f"size={self.size},nr_inodes=1000000,mode=0755")
         _DISKS[self.path.stat().st_dev] = self
-        self._aside = ROOT / f"absent-{SCHEDULER.next_number()}"
+        self._unplugged_path = ROOT / f"absent-{SCHEDULER.next_number()}"
 
     @property
     def used_bytes(self) -> int:
-        return shutil.disk_usage(self._aside if self.is_absent else self.path).used
+        return shutil.disk_usage(self._unplugged_path if self.is_absent else self.path).used
 
     def leave_free(self, free_bytes: int | None) -> None:
         """Act as if another program had taken all but this much of the space, or with None had given it back."""
         size = (
             self.size if free_bytes is None else max(min(self.used_bytes + free_bytes, self.size), self.used_bytes, 1)
         )
-        _mount("disk", self._aside if self.is_absent else self.path, _REMOUNT, f"size={size}")
+        _mount("disk", self._unplugged_path if self.is_absent else self.path, _REMOUNT, f"size={size}")
 
     def unplug(self) -> None:
         """Leave an empty mount point. Open files fail."""
-        self._aside.mkdir(exist_ok=True)
-        _mount(self.path, self._aside, _MOVE)
+        self._unplugged_path.mkdir(exist_ok=True)
+        _mount(self.path, self._unplugged_path, _MOVE)
         self.is_absent = True
 
     def plug_in(self) -> None:
-        _mount(self._aside, self.path, _MOVE)
+        _mount(self._unplugged_path, self.path, _MOVE)
         self.is_absent = False
 
     def replace(self) -> None:
         """Lose the contents for good, and mount an empty disk. Open files fail."""
         self.unplug()
-        _DISKS[self._aside.stat().st_dev] = copy.copy(self)  # it stays mounted, so that its st_dev is not reused
+        _DISKS[self._unplugged_path.stat().st_dev] = copy.copy(
+            self
+        )  # it stays mounted, so that its st_dev is not reused
         self.is_absent = False
         self._format()
 

@@ -47,7 +47,7 @@ class Endpoint:
             notify()
 
     @property
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         limit = NETWORK.buffer_bytes if self.family == socket.AF_INET else _LOCAL_BUFFER_BYTES
         return limit - self._outgoing_bytes - len(self.peer.received)
 
@@ -55,7 +55,7 @@ class Endpoint:
         events = select.POLLIN if self.received or self.backlog else 0
         if self.is_at_end:
             events |= select.POLLIN | select.POLLRDHUP | (select.POLLHUP if self.is_shut else 0)
-        if self.is_shut or (self.peer is not None and self.room > 0):
+        if self.is_shut or (self.peer is not None and self.free_bytes > 0):
             events |= select.POLLOUT
         return events | select.POLLERR if self.error else events
 
@@ -68,9 +68,9 @@ class Endpoint:
         self._raise_error()
         if self.is_shut or self.peer is None:
             raise BrokenPipeError(errno.EPIPE, "Broken pipe")
-        if (room := self.room) <= 0:
+        if (free_bytes := self.free_bytes) <= 0:
             raise BlockingIOError(errno.EAGAIN, "the socket is full")
-        data = bytes(data[:room])
+        data = bytes(data[:free_bytes])
         self._transmit(data)
         return len(data)
 
@@ -81,7 +81,7 @@ class Endpoint:
                 raise BlockingIOError(errno.EAGAIN, "the socket is empty")
         data = self.received[:length]
         if data and not peeks:
-            was_full = self.peer.room <= 0
+            was_full = self.peer.free_bytes <= 0
             del self.received[:length]
             if was_full:
                 self.peer.changed()
@@ -135,7 +135,7 @@ class Endpoint:
             SCHEDULER.at(self._outgoing[0][0], self.deliver)
 
     def deliver(self) -> None:
-        outgoing, was_full = self._outgoing, self.room <= 0
+        outgoing, was_full = self._outgoing, self.free_bytes <= 0
         if outgoing and (self.host, self.peer.host) in NETWORK.down:
             NETWORK.stalled[self] = None
             return

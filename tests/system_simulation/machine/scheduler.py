@@ -19,6 +19,7 @@ import greenlet
 EPOCH_NS = 1_800_000_000 * 10**9  # a correct wall clock at the start of a run
 _FIRST_PID = 5_000_000  # above the kernel's limit, so that no real process has one of these ids
 _COLLECTION_EVENTS = 100_000
+_collect = gc.collect
 
 
 class Host:
@@ -223,7 +224,7 @@ class Scheduler:
             action()
             self.events += 1
             if not self.events % _COLLECTION_EVENTS:
-                gc.collect(1)
+                _collect(1)
         sys.stdout, sys.stderr = streams
 
 

@@ -117,11 +117,11 @@ def test_a_manually_replaced_primary_acknowledges_nothing(level):
         lose(old)
         new.dwd("region promote", "--force")
         sleep(20)  # until the pending feed requests have ended
-        stray = old.begin_make("/stray")
+        unreferenced = old.begin_make("/unreferenced")
         restore_links()
-        assert not old.acknowledges(stray)
+        assert not old.acknowledges(unreferenced)
         wait_until(lambda: new.record_of(old).applied > new.realm.forked, "the change is fetched", 30)
-    assert new.find("/stray") is None
+    assert new.find("/unreferenced") is None
 
 
 @pytest.mark.long
