@@ -7,7 +7,7 @@ import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import encode_header
-from dwd.model.errors import DwError, NotTrusted, Unreachable
+from dwd.model.errors import DwError, NotAMember, NotTrusted, Unreachable
 from dwd.ports import ByteStream
 from dwd.servers.mount.committed_replies import CommittedReplies
 from dwd.servers.mount.inflight import Incoming, InflightLimiter
@@ -59,7 +59,7 @@ class Responder:
 
     def refuse(self, correlation: int, failure: DwError) -> None:
         """Reply with an error."""
-        if type(failure) is NotTrusted:  # between two regions, as with a wrong clock; no program lacks a permission
+        if isinstance(failure, NotTrusted | NotAMember):  # a peer has refused this node; no program lacks a permission
             failure = Unreachable(str(failure))
         self.reply(correlation, self.traces.failed(correlation, failure))
 
