@@ -163,7 +163,7 @@ def test_writing_faster_than_the_bricks_is_attributed_to_the_buffer(
         report = why_slow(volume.path)
         fault.unlink()
     assert report["cause"] == "buffer", report
-    assert {example["operation"] for example in report["examples"]} == {"write"}
+    assert {example["operation"] for example in report["examples"]} - {"flush"} == {"write"}  # a close waits as well
 
 
 @pytest.mark.long
