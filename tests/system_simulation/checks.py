@@ -4,9 +4,11 @@ from collections import defaultdict
 from functools import partial
 from pathlib import Path
 
+from dwd.model.lost_and_found import LOST_AND_FOUND
 from dwd.model.protection import parse_protection
-from tests.system_simulation.deployment import DIRECTORIES, SHARED, Deployment
+from tests.system_simulation.deployment import DIRECTORIES, Deployment
 from tests.system_simulation.history import HISTORY
+from tests.system_simulation.inspection import inside
 from tests.system_simulation.machine.disks import Disk
 from tests.system_simulation.machine.scheduler import sleep
 from tests.system_simulation.model import describe
@@ -17,6 +19,8 @@ from tests.system_simulation.programs import COUNTER, LOG, Workload, check_log, 
 # With real timers, and with short ones
 _RETURN_S = (800.0, 250.0)  # more than a period of the slowest repair
 _SPACE_S = (4000.0, 400.0)  # more than a sweep, and its second check
+
+_LOST_AND_FOUND = f"/{LOST_AND_FOUND.decode()}/"
 
 # These record the past, or wait for an operator's decision.
 _HISTORICAL_CODES = {
@@ -119,12 +123,15 @@ def check_repair_has_begun(region: Region, disk: Disk) -> None:
 
 def check_contents(workload: Workload, mount: Mount) -> None:
     """Read everything through a mount, after all mounts have applied their journals."""
-    has_kept_changes = any(other.exists("/lost+found") for other in workload.deployment.mounts)
+    kept = [mount.read_file(path) for path in mount.files_below("") if _LOST_AND_FOUND in path]
     for file in workload.files:
         observation = file.watch()
-        observation.first = observation.first if has_kept_changes else max(observation.first, file.eventual)
-        objection = observation.objection(read_or_none(mount, file.path))
+        if file.versions[file.eventual].data not in kept:
+            observation.first = max(observation.first, file.eventual)
+        objection = observation.objection(data := read_or_none(mount, file.path))
         HISTORY.require(not objection, "acknowledged data is readable", f"in the end, on {mount}, {objection}")
+        owner = file.uid if data is None else mount.stat(file.path).st_uid
+        HISTORY.require(owner == file.uid, "results are right", f"{file.path} belongs to {owner}, not to {file.uid}")
     known = {LOG, COUNTER, *(file.path for file in workload.files)}
     for path in (f"{directory}/{name}" for directory in DIRECTORIES for name in mount.listdir(directory)):
         HISTORY.require(path in known, "results are right", f"nobody has created {path}")
@@ -137,14 +144,35 @@ def check_contents(workload: Workload, mount: Mount) -> None:
 
 
 def check_convergence(workload: Workload, mounts: list[Mount]) -> None:
-    """Every region has the same active-active files, and each synced content is in one of them."""
-    first, *others = ({name: mount.read_file(f"{SHARED}/{name}") for name in mount.listdir(SHARED)} for mount in mounts)
-    for other in others:
-        differing = sorted(name for name in first | other if first.get(name) != other.get(name))
+    """Every region has the same files and lists their conflicts, and each synced active-active content is in one."""
+    trees = [{path: mount.read_file(path) for path in mount.files_below("")} for mount in mounts]
+    copies = {path for path in trees[0] if "conflict" in path}
+    for mount, tree in zip(mounts, trees, strict=True):
+        differing = sorted(path for path in trees[0] | tree if trees[0].get(path) != tree.get(path))
         HISTORY.require(not differing, "regions converge", f"the regions differ in {differing}")
+        report = mount.region.dwd("conflict ls")
+        unlisted = set() if report["more"] else copies - {row["kept"]["path"] for row in report["conflicts"]}
+        HISTORY.require(not unlisted, "regions converge", f"{mount.region} does not list {sorted(unlisted)}")
+        HISTORY.require(not report["lost_updates"], "regions converge", f"{mount.region} counts lost updates")
     for data in workload.shared:
-        HISTORY.require(data in first.values(), "acknowledged data is readable", f"no file has {describe(data)}")
-    HISTORY.reached["conflict copies"] += sum("conflict" in name for name in first)
+        HISTORY.require(data in trees[0].values(), "acknowledged data is readable", f"no file has {describe(data)}")
+    HISTORY.reached["conflict copies"] += len(copies)
+
+
+def check_replicas(region: Region) -> None:
+    """Compare every row of the root group's replicas, at one index of the log."""
+
+    def read(services) -> tuple[int, set[tuple[bytes, bytes]]]:
+        store = services.consensus._store
+        return store.applied_index, set(store.range(b"", b"\xff" * 32))
+
+    def at_one_index() -> tuple | None:
+        indices, rows = zip(*(inside(node.daemon, read) for node in region.nodes), strict=True)
+        return rows if len(set(indices)) == 1 else None
+
+    replicas = wait_until(at_one_index, f"the nodes of {region} have applied the same entries", rule="replicas agree")
+    differing = sorted(set.union(*replicas) - set.intersection(*replicas))
+    HISTORY.require(not differing, "replicas agree", f"only some nodes of {region} have {differing[:3]!s:.500}")
 
 
 def check_fsck(region: Region) -> None:
@@ -170,11 +198,13 @@ def check_space_returns(deployment: Deployment) -> None:
             region.dwd("snapshot rm", snapshot["name"])
         if deployment.plan.has_trash and region.dwd("trash status")["inodes"]:
             region.dwd("trash empty")
-        if "DWFS_UNKNOWN_SHARDS" in region.dwd("health")["codes"]:
+        if any(found["code"] == "DWFS_UNKNOWN_SHARDS" for found in region.dwd("health")["codes"]):
             region.dwd("brick purge")
         if shards := shards_on_disks(region):
             places = [str(path) for found in shards.values() for places in found.values() for _, path in places]
             raise CommandFailed("shards", f"{len(places)} remain, such as {places[:4]}")
+        if used := [quota for quota in region.dwd("quota ls")["quotas"] if quota["used_bytes"]]:
+            raise CommandFailed("quotas", f"a quota still counts bytes: {used}")
         return True
 
     seconds = _SPACE_S[deployment.plan.has_short_timers]

@@ -13,7 +13,8 @@ from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_until
 from tests.system_simulation.plan import Plan
 
-DIRECTORIES = ("/work/a", "/work/b", "/work/c")  # with groups, each is a partition
+WORK = "/work"
+DIRECTORIES = (f"{WORK}/a", f"{WORK}/b", f"{WORK}/c")  # with groups, each is a partition
 SHARED = "/shared"  # the active-active realm
 
 # Only timers that decide when background work starts, never a lease or timeout on which correctness depends
@@ -66,10 +67,10 @@ def link_regions(first: Region, *others: Region) -> None:
     wait_until(lambda: all(region.is_replicating(len(regions)) for region in regions), "the regions are linked")
 
 
-def client_only_mount(name: str, region: Region, *options: str) -> Mount:
+def client_only_mount(name: str, region: Region, *options: str, user: Sequence[object] = ("--uid", 0)) -> Mount:
     if len(region.nodes) == 1:
         region.dwd("token create", *region.listen_options)
-    token = region.dwd("user add", name, "--uid", 0, "--role", "mount")["token"]
+    token = region.dwd("user add", name, *user, "--role", "mount")["token"]
     return Mount(name, region, None, *options, token=token)
 
 
@@ -107,8 +108,11 @@ class Deployment:
                 wait_until(lambda region=region: region.dwd("protect", "/", plan.protection), "the mode is set")
         if len(self.regions) > 1:
             self._configure_regions()
-        self._mount_all()
+        draw = random.Random(f"mounts {plan.seed}")
+        self._add_mount(draw)
         self._make_directories()
+        for _ in plan.mounts[1:]:
+            self._add_mount(draw)
 
     def _configure_regions(self) -> None:
         link_regions(*self.regions)
@@ -117,26 +121,33 @@ class Deployment:
         primary.dwd("geo writes", "/", "forward")
         primary.dwd("geo failover", "/", "on", "--degraded-writes", degraded)
 
-    def _mount_all(self) -> None:
-        draw = random.Random(f"mounts {self.plan.seed}")
-        for index, chosen in enumerate(self.plan.mounts):
-            name, region = f"mount{index + 1}", self.data_regions[index % len(self.data_regions)]
-            options = [option for option in chosen if option != "client-only"]
-            if "client-only" in chosen:
-                mount = client_only_mount(name, region, *options)
-            else:
-                mount = Mount(name, region, draw.choice(region.nodes), *options)
-            self.mounts.append(mount.mount())
+    def _add_mount(self, draw: random.Random) -> None:
+        """The first mount of each region shows the whole volume, for the final checks."""
+        plan, index, regions = self.plan, len(self.mounts), self.data_regions
+        name, region, uid = f"mount{index + 1}", regions[index % len(regions)], (1000 + index % 2) * plan.has_users
+        root = WORK if plan.has_users and index >= len(regions) else ""
+        options = [option for option in plan.mounts[index] if option != "client-only"]
+        subdirectory = [f"subdir={root}"] if root else []
+        if "client-only" not in plan.mounts[index]:
+            mount = Mount(name, region, draw.choice(region.nodes), *options, *subdirectory)
+        elif root and plan.has_scopes and len(regions) == 1:  # a resync suspends scopes
+            mount = client_only_mount(name, region, *options, user=("--uid", uid, "--path", root, "--squash"))
+        else:
+            mount = client_only_mount(name, region, *options, *subdirectory)
+        mount.root, mount.uid = root, uid
+        self.mounts.append(mount.mount())
 
     def _make_directories(self) -> None:
         region, mount = self.regions[0], self.mounts[0]
-        mount.mkdir("/work")
+        mount.mkdir(WORK)
+        if self.plan.has_scopes:
+            region.dwd("quota set", WORK, "--bytes", "100G")
         if self.plan.has_groups:
-            region.dwd("partition enable", "/work")
+            region.dwd("partition enable", WORK)
         for directory in DIRECTORIES:
             mount.mkdir(directory)
             mount.sync_directory(directory)
-        mount.sync_directory("/work")
+        mount.sync_directory(WORK)
         if self.plan.has_groups:
             region.dwd("partition split", DIRECTORIES[0])
         if self.plan.has_active_active:

@@ -20,6 +20,7 @@ class Version:
 @dataclass
 class FileModel:
     path: str
+    uid: int
     versions: list[Version] = field(default_factory=lambda: [Version(None)])
     durable: int = 0  # no reader may see an earlier version
     eventual: int = 0  # nor once all mounts have returned

@@ -56,6 +56,8 @@ class Mount:
         servers = tuple(parse_address(node.address) for node in region.nodes)
         remote = RemoteOptions(servers, token) if node is None else None
         self._volume = VolumeOptions(self.disk.path if node is None else node.data, remote=remote)
+        self.root = ""  # the directory that it shows; calls take paths of the whole volume
+        self.uid = 0  # of the programs that a seed runs on it
         self.process: Process | None = None
         self.requests: dict[int, tuple[str, float]] = {}  # that are waiting, with their start, by process
         self._inode_locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
@@ -125,7 +127,7 @@ class Mount:
             parent, name = call.parent_of(path)
             with call.locked(parent):
                 if not (node := call.lookup(parent, name)) and flags & os.O_CREAT:
-                    info, entry = call.request("create", parent, name, stat.S_IFREG | 0o644, flags, context())
+                    info, entry = call.request("create", parent, name, stat.S_IFREG | 0o666, flags, context())
                     call.lookups[entry.st_ino] += 1
                     return File(call, entry.st_ino, info.fh, flags)
             _require(node, errno.ENOENT)
@@ -137,7 +139,7 @@ class Mount:
             parent, name = call.parent_of(path)
             with call.locked(parent):
                 _require(not call.lookup(parent, name), errno.EEXIST)
-                call.lookups[call.request("mkdir", parent, name, stat.S_IFDIR | 0o755, context()).st_ino] += 1
+                call.lookups[call.request("mkdir", parent, name, stat.S_IFDIR | 0o777, context()).st_ino] += 1
 
     def unlink(self, path: str) -> None:
         with self._call() as call:
@@ -159,6 +161,14 @@ class Mount:
             parent, name = call.parent_of(path)
             with call.locked(parent):
                 return bool(call.lookup(parent, name))
+
+    def stat(self, path: str):
+        with self._call() as call:
+            return call.request("getattr", call.walk(path), context())
+
+    def files_below(self, directory: str) -> Iterator[str]:
+        for path in (f"{directory}/{name}" for name in self.listdir(directory)):
+            yield from self.files_below(path) if stat.S_ISDIR(self.stat(path).st_mode) else [path]
 
     @contextmanager
     def _directory(self, path: str) -> Iterator[tuple["_Call", int]]:
@@ -237,7 +247,7 @@ class _Call:
 
     def walk(self, path: str) -> int:
         node = _ROOT_NODE
-        for name in filter(None, path.split("/")):
+        for name in filter(None, path.replace(self._mount.root, "", 1).split("/")):
             _require(node := self.lookup(node, name.encode()), errno.ENOENT)
         return node
 

@@ -101,6 +101,8 @@ class Plan:
     is_serial: bool  # one fault at a time, which most calls must survive
     seconds: float
     steps: tuple[Step, ...]
+    has_users: bool  # ordinary ones, and mounts of a subdirectory
+    has_scopes: bool  # a quota, and with users, scoped tokens
 
     def only(self, numbers: list[int]) -> "Plan":
         return replace(self, steps=tuple(step for step in self.steps if step.number in numbers))
@@ -148,6 +150,8 @@ def choose(seed: int) -> Plan:
         steps=_steps(
             draw, sizes, seconds, has_groups=has_groups, is_serial=is_serial, has_short_timers=has_short_timers
         ),
+        has_users=draw.random() < 0.6,
+        has_scopes=draw.random() < 0.5,
     )
 
 

@@ -58,9 +58,10 @@ class Workload:
         sleep(2.0)  # until other regions have them
         for mount in self.deployment.mounts:
             kinds = (Writer, Reader, Appender, *[Locker] * (mount.region is self.deployment.regions[0]))
-            for kind in (*kinds, *[Rival] * self.deployment.plan.has_active_active):
+            for kind in (*kinds, *[Rival] * (self.deployment.plan.has_active_active and not mount.root)):
                 self._programs.append(program := kind(self, mount))
                 self._processes.append(Process(mount.host, program.name, program.run))
+                self._processes[-1].uid = mount.uid
 
     def burst(self) -> None:
         """Have the programs act now, so that a fault or a recovery meets operations in progress."""
@@ -183,7 +184,7 @@ class Writer(Program):
 
     def _new_file(self, directory: str) -> FileModel:
         self._names += 1
-        self._workload.files.append(file := FileModel(f"{directory}/{self.name}-{self._names}"))
+        self._workload.files.append(file := FileModel(f"{directory}/{self.name}-{self._names}", self._mount.uid))
         self._files.append(file)
         return file
 

@@ -8,6 +8,7 @@ from tests.system_simulation.deployment import Deployment
 from tests.system_simulation.disturbances import RECOVERY_S, Disturbances
 from tests.system_simulation.faults import DESTRUCTIVE, Fault
 from tests.system_simulation.history import HISTORY
+from tests.system_simulation.inspection import record_daemons
 from tests.system_simulation.machine.scheduler import Waiters, now, sleep, spawn
 from tests.system_simulation.nodes import wait_until
 from tests.system_simulation.plan import Plan, Step
@@ -27,6 +28,7 @@ class Simulation:
         self._changed = Waiters()
 
     def run(self) -> None:
+        record_daemons()
         self._deployment.start()
         self._workload.start()
         spawn(self._watch)
@@ -111,7 +113,8 @@ class Simulation:
         for mount in mounts:
             checks.check_contents(self._workload, mount)
             checks.check_fsck(mount.region)
-        if self._plan.has_active_active:
+            checks.check_replicas(mount.region)
+        if len(mounts) > 1:
             checks.check_convergence(self._workload, mounts)
         HISTORY.note("the contents are right")
         checks.check_space_returns(deployment)

@@ -2,14 +2,18 @@
 
 import os
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dwd.storage.bricks.io.directory import BrickDirectory
 from dwfs.fuse.operations import Operations
 from tests.system_simulation import checks, mounts
+from tests.system_simulation.deployment import start_region
+from tests.system_simulation.inspection import record_daemons, services_of
 from tests.system_simulation.machine.fuse import Session
-from tests.system_simulation.machine.scheduler import now, sleep
+from tests.system_simulation.machine.scheduler import current_process, now, sleep
+from tests.system_simulation.nodes import Region
 from tests.system_simulation.plan import Step, choose
 from tests.system_simulation.scripted import breaks
 from tests.system_simulation.simulation import simulate
@@ -18,6 +22,7 @@ from tests.system_simulation.simulation import simulate
 def _simulate(*steps, seconds=10.0):
     """Run two busy mounts on one node."""
     features = {"is_encrypted": False, "has_groups": False, "has_trash": False, "has_short_timers": True}
+    features |= {"has_users": True, "has_scopes": False}
     deployment = {"topology": "single", "region_sizes": (1,), "protection": "4+2", "mounts": ((), ())}
     simulate(replace(choose(0), **features, **deployment, operations_per_s=15.0, seconds=seconds, steps=steps))
 
@@ -91,6 +96,20 @@ def test_shards_that_are_never_removed():
     BrickDirectory.remove_shard = lambda *_: None
     BrickDirectory.quarantine = lambda *_: True
     _simulate(seconds=2.0)
+
+
+@breaks("results are right")
+def test_files_that_belong_to_another_user():
+    mounts.context = lambda: SimpleNamespace(pid=current_process().pid, uid=0, gid=0, umask=0)
+    _simulate(seconds=1.0)
+
+
+@breaks("replicas agree")
+def test_a_row_that_only_one_replica_has():
+    record_daemons()
+    region = start_region(Region("east"), 3)
+    services_of(region.nodes[1].daemon).consensus._store.put(b"\xfe", b"stray")
+    checks.check_replicas(region)
 
 
 @breaks("no crash")

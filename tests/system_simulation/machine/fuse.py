@@ -18,7 +18,7 @@ from tests.system_simulation.machine.scheduler import Process, Waiters, current_
 
 SESSIONS: dict[Process, "Session"] = {}  # of the mounts that are serving or have served
 MOUNTED = Waiters()
-_CALLER: ContextVar[tuple[int, int]] = ContextVar("caller", default=(0, 0))  # thread, and the descriptor's flags
+_CALLER = ContextVar("caller", default=(0, 0, 0))  # the thread, the descriptor's flags and the user
 
 
 class Session:
@@ -57,7 +57,7 @@ class Session:
 
     def request(self, name: str, *arguments: object, flags: int = 0) -> object:
         """Send a request for the current process, and wait for the reply. Raises OSError."""
-        replies, caller = [], (current_process().pid, flags)
+        replies, caller = [], (current_process().pid, flags, current_process().uid)
 
         async def handle() -> None:
             _CALLER.set(caller)
@@ -84,7 +84,8 @@ class Session:
 
 def context() -> SimpleNamespace:
     """Return the identity of the current process, as a handler receives it."""
-    return SimpleNamespace(pid=current_process().pid, uid=0, gid=0, umask=0o022)
+    process = current_process()
+    return SimpleNamespace(pid=process.pid, uid=process.uid, gid=process.uid, umask=0)
 
 
 def _add_entry(entries: list, name: bytes, attributes: pyfuse3.EntryAttributes, cookie: int) -> bool:
@@ -95,7 +96,7 @@ def _add_entry(entries: list, name: bytes, attributes: pyfuse3.EntryAttributes, 
 def install() -> None:
     _shim.thread = _shim.closer = _shim.lock_owner = lambda: _CALLER.get()[0]
     _shim.write_flags = lambda: _CALLER.get()[1]
-    _shim.caller = lambda request: (request, 0, 0)
+    _shim.caller = lambda request: (request, *[_CALLER.get()[2]] * 2)
     _shim.xattr_flags = _shim.statfs_inode = lambda: 0
     _shim.answer_from = lambda *_: None
     pyfuse3.readdir_reply = _add_entry

@@ -63,6 +63,7 @@ class Process:
 
     def __init__(self, host: Host, name: str, main: Callable[[], int | None]) -> None:
         self.host, self.name, self.pid = host, name, _FIRST_PID + len(SCHEDULER.processes)
+        self.uid = 0  # as a mount sees it; also its group
         self.status: int | None = None  # negative after a signal
         self.crash = ""  # the traceback of an exception that a thread did not catch
         self.ended = Waiters()
