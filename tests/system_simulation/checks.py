@@ -133,7 +133,7 @@ def check_contents(workload: Workload, mount: Mount) -> None:
         owner = file.uid if data is None else mount.stat(file.path).st_uid
         HISTORY.require(owner == file.uid, "results are right", f"{file.path} belongs to {owner}, not to {file.uid}")
     known = {LOG, COUNTER, *(file.path for file in workload.files)}
-    for path in (f"{directory}/{name}" for directory in DIRECTORIES for name in mount.listdir(directory)):
+    for path in (path for directory in DIRECTORIES for path in mount.files_below(directory)):
         HISTORY.require(path in known, "results are right", f"nobody has created {path}")
     check_log(workload, mount.read_file(LOG))
     count, stored = int(mount.read_file(COUNTER) or 0), max(workload.counts, default=0)

@@ -79,6 +79,14 @@ class Command:
             self._region.dwd("brick drain", brick, "--cancel")
         return True
 
+    def drain_node(self) -> None:
+        name = self._draw.choice(self._region.nodes).name
+        try:
+            self._node.dwd("node drain", name)
+            sleep(self._draw.uniform(0, 20))
+        finally:
+            wait_until(lambda: self._undo("node undrain", name), f"the drain of {name} is cancelled", 1200)
+
     def weigh(self) -> None:
         self._node.dwd("brick weigh", self._brick(), self._draw.choice((0.3, 3)))
 
@@ -109,11 +117,15 @@ class Command:
         with suppress(CommandFailed):
             self._node.dwd("region pause", other.name_in_group)
         sleep(self._draw.uniform(1, 30))
-        wait_until(lambda: self._resume(other.name_in_group), f"{other} is resumed", 1200)
+        wait_until(lambda: self._undo("region resume", other.name_in_group), f"{other} is resumed", 1200)
 
-    def _resume(self, name: str) -> bool:
+    def sync_region(self) -> None:
+        other = next(region for region in self._deployment.data_regions if region is not self._region)
+        self._node.dwd("region sync", other.name_in_group)
+
+    def _undo(self, command: str, name: str) -> bool:
         try:
-            self._region.dwd("region resume", name)
+            self._region.dwd(command, name)
         except CommandFailed as failure:
             if failure.code != "nothing-to-do":
                 raise

@@ -26,7 +26,6 @@ from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_unti
 from tests.system_simulation.plan import Step
 from tests.system_simulation.programs import Workload
 
-DESTRUCTIVE = {"lost disk", "damaged shards", "lost node", "old copy"}
 _DAY_S = 86_400
 
 

@@ -28,6 +28,7 @@ from tests.system_simulation.nodes import Node, Region, new_host
 
 _ROOT_NODE = 1
 _REQUEST_BYTES = MIB
+_PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
 _FIELDS = ("mode", "uid", "gid", "size", "atime", "mtime")
 
 
@@ -155,6 +156,13 @@ class Mount:
                 _require(call.lookup(old, old_name), errno.ENOENT)
                 call.lookup(new, new_name)
                 call.request("rename", old, old_name, new, new_name, 0, context())
+
+    def link(self, source: str, target: str) -> None:
+        with self._call() as call:
+            node, (parent, name) = call.walk(source), call.parent_of(target)
+            with call.locked(parent, node):
+                _require(not call.lookup(parent, name), errno.EEXIST)
+                call.lookups[call.request("link", node, parent, name, context()).st_ino] += 1
 
     def exists(self, path: str) -> bool:
         with self._call() as call:
@@ -291,6 +299,23 @@ class File:
         fields = SimpleNamespace(**{f"update_{name}": name == "size" for name in _FIELDS})
         with self._call.locked(self._node):
             self._call.request("setattr", self._node, SimpleNamespace(st_size=size), fields, self._handle, context())
+
+    def punch_hole(self, offset: int, length: int) -> None:
+        with self._call.locked(self._node):
+            self._call.request("fallocate", self._handle, _PUNCH_HOLE, offset, length)
+
+    def copy_from(self, source: "File") -> None:
+        offset, size = 0, source.size()
+        try:
+            while offset < size:
+                with self._call.locked(self._node):
+                    offset += self._call.request(
+                        "copy_file_range", self._handle, offset, source._handle, offset, size - offset
+                    )
+        except OSError as error:
+            if error.errno != errno.EOPNOTSUPP:
+                raise
+            self.write(source.read())  # as the kernel does
 
     def fsync(self) -> None:
         with self._call.locked(self._node):

@@ -46,6 +46,7 @@ _COMMANDS = {
     "fsck": 1,
     "protect": 2,
     "drain": 2,
+    "drain node": 1,
     "weigh": 1,
     "add brick": 1,
     "add node": 3,
@@ -53,13 +54,16 @@ _COMMANDS = {
     "split": 6,
     "move": 4,
     "pause region": 2,
+    "sync region": 2,
     "promote": 3,
 }
 _ADDED_NODES_MAX = 2
 KINDS = (*_FAULTS, *_COMMANDS)
-_OF_CLUSTERS = {"isolate", "asymmetric partition", "partition", "lost node", "transfer", "add node"}
+_OF_CLUSTERS = {"isolate", "asymmetric partition", "partition", "lost node", "transfer", "add node", "drain node"}
 _OF_GROUPS = {"pause group", "kill group", "split", "move"}
-_OF_REGIONS = {"isolate region", "kill region", "pause region", "promote"}
+_OF_REGIONS = {"isolate region", "kill region", "pause region", "sync region", "promote"}
+DESTRUCTIVE = {"lost disk", "damaged shards", "lost node", "old copy"}
+_BRIEF_S = 5  # a storm leaves out the faults that always take longer
 
 
 @dataclass(frozen=True)
@@ -124,7 +128,7 @@ def choose(seed: int) -> Plan:
     has_short_timers = draw.random() < 0.97
     seconds = draw.choice((15, 30, 45))
     modes = ("4+2", "4+2", "Replica3") if sizes[0] == 1 else ("4+2", "4+2", "2+1", "Replica2", "Replica3")
-    return Plan(
+    plan = Plan(
         seed=seed,
         topology=topology,
         region_sizes=sizes,
@@ -153,6 +157,7 @@ def choose(seed: int) -> Plan:
         has_users=draw.random() < 0.6,
         has_scopes=draw.random() < 0.5,
     )
+    return replace(plan, is_serial=False, steps=_storm(draw, plan)) if draw.random() < 0.4 else plan
 
 
 def _mount_options(draw: random.Random) -> tuple[str, ...]:
@@ -170,9 +175,7 @@ def _steps(
     has_short_timers: bool,
 ) -> tuple[Step, ...]:
     """Each seed uses only some kinds, because a fault that needs repeating is rare among many others."""
-    excluded = (set() if max(sizes) > 1 else _OF_CLUSTERS) | (set() if has_groups else _OF_GROUPS)
-    excluded |= set() if len(sizes) > 1 else _OF_REGIONS
-    schedule = []
+    excluded, schedule = _excluded(sizes, has_groups=has_groups), []
     for weights, count in (
         (
             {kind: weight for kind, (weight, *_) in _FAULTS.items()},
@@ -189,6 +192,34 @@ def _steps(
             duration = draw.uniform(shortest, longest if draw.random() < 0.6 else min(longest, shortest + 5))
             duration *= 1 if has_short_timers or kind != "long outage" else 4  # longer than a brick's grace period
             schedule.append((draw.uniform(2, seconds), kind, duration))
+    return _numbered(draw, schedule)
+
+
+def _storm(draw: random.Random, plan: Plan) -> tuple[Step, ...]:
+    """Return a command every few seconds, and brief faults that interrupt it or the recovery from the last one."""
+    excluded = _excluded(plan.region_sizes, has_groups=plan.has_groups) | DESTRUCTIVE
+    weights = {kind: weight for kind, (weight, shortest, _) in _FAULTS.items() if shortest <= _BRIEF_S}
+    faults, commands = (
+        draw.choices(list(kinds), [weight * (kind not in excluded) for kind, weight in kinds.items()], k=4)
+        for kinds in (weights, _COMMANDS)
+    )
+    schedule, at = [], 2.0
+    while (at := at + draw.uniform(1, 6)) < plan.seconds:
+        command = draw.choice(commands)
+        if command != "add node" or [kind for _, kind, _ in schedule].count(command) < _ADDED_NODES_MAX:
+            schedule.append((at, command, 0.0))
+        for kind in draw.choices(faults, k=draw.randint(1, 2)):
+            duration = min(draw.uniform(0.1, draw.choice((1, 4, 15))), _FAULTS[kind][2])
+            schedule.append((at + draw.uniform(0, draw.choice((0.02, 0.3, 3))), kind, duration))
+    return _numbered(draw, schedule)
+
+
+def _excluded(sizes: tuple[int, ...], *, has_groups: bool) -> set[str]:
+    excluded = (set() if max(sizes) > 1 else _OF_CLUSTERS) | (set() if has_groups else _OF_GROUPS)
+    return excluded | (set() if len(sizes) > 1 else _OF_REGIONS)
+
+
+def _numbered(draw: random.Random, schedule: list[tuple[float, str, float]]) -> tuple[Step, ...]:
     return tuple(
         Step(number, kind, at, duration, draw.getrandbits(32))
         for number, (at, kind, duration) in enumerate(sorted(schedule))

@@ -153,7 +153,7 @@ class Program:
 
 
 class Writer(Program):
-    """Creates, replaces, overwrites and removes files of its own. Every new name is used once."""
+    """Creates, copies, replaces, overwrites and removes files of its own. Every new name is used once."""
 
     weight = 2.0
 
@@ -171,8 +171,10 @@ class Writer(Program):
             self._create(self._draw.choice(DIRECTORIES), self._draw.randbytes(_SHARDED_BYTES))
         self._forget_unsettled()
         changes = (self._overwrite, self._replace, self._truncate, self._remove, self._move)
+        changes += (self._copy, self._punch_hole, self._move_by_link, self._remove_while_open)
         if not self._files or (len(self._files) < _FILES_MAX and self._draw.random() < 0.5):
-            self._draw.choices((self._create, self._create_without_sync), (4, 1))[0](self._draw.choice(DIRECTORIES))
+            creations = (self._create, self._create_without_sync, self._unpack)
+            self._draw.choices(creations, (8, 2, 1))[0](self._draw.choice(DIRECTORIES))
         else:
             self._draw.choice(changes)(self._draw.choice(self._files))
         self._forget_unsettled()
@@ -200,13 +202,62 @@ class Writer(Program):
         return file
 
     def _create_without_sync(self, directory: str) -> None:
-        """A closed file is absent or whole, and its mount's journal keeps it."""
         file, data = self._new_file(directory), new_content(self._draw)
         with self._attempt(f"create {file.path} without fsync, {describe(data)}"):
-            version = file.begin(data)
-            with self._mount.open(file.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as opened:
-                opened.write(data)
-            version.is_in_progress, file.eventual = False, 1
+            self._write_and_close(file, data)
+
+    def _unpack(self, parent: str) -> None:
+        """Fill a new directory without a sync, as tar does."""
+        self._names += 1
+        directory = f"{parent}/{self.name}-{self._names}"
+        with self._attempt(f"unpack {directory}"):
+            self._mount.mkdir(directory)
+            for _ in range(self._draw.randint(2, 8)):
+                self._write_and_close(self._new_file(directory), new_content(self._draw)[:_SHARDED_BYTES])
+
+    def _write_and_close(self, file: FileModel, data: bytes) -> None:
+        """A closed file is absent or whole, and its mount's journal keeps it."""
+        version = file.begin(data)
+        with self._mount.open(file.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as opened:
+            opened.write(data)
+        version.is_in_progress, file.eventual = False, 1
+
+    def _copy(self, source: FileModel) -> None:
+        target = self._new_file(directory := source.path.rpartition("/")[0])
+        with self._attempt(f"copy {source.path} to {target.path}"), self._mount.open(source.path) as original:
+            target.begin(source.data)
+            with self._mount.open(target.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as opened:
+                opened.copy_from(original)
+                opened.fsync()
+            self._mount.sync_directory(directory)
+            target.settle()
+
+    def _punch_hole(self, file: FileModel) -> None:
+        if not (third := len(file.data) // 12288 * 4096):
+            return
+        with self._attempt(f"punch a hole in {file.path}"), self._mount.open(file.path, os.O_WRONLY) as opened:
+            file.begin(file.data[:third] + bytes(third) + file.data[2 * third :])
+            opened.punch_hole(third, third)
+            opened.fsync()
+            file.settle()
+
+    def _move_by_link(self, source: FileModel) -> None:
+        target = self._new_file(directory := source.path.rpartition("/")[0])
+        with self._attempt(f"link {source.path} to {target.path}"):
+            target.begin(source.data, is_atomic=True)
+            self._mount.link(source.path, target.path)
+            self._mount.sync_directory(directory)
+            target.settle()
+        self._remove(source)
+        self._files.remove(target)  # a later write could show under the old name too
+
+    def _remove_while_open(self, file: FileModel) -> None:
+        expected = file.data
+        with self._attempt(f"read {file.path} after its removal"), self._mount.open(file.path) as opened:
+            self._remove(file)
+            sleep(self._draw.choice((0.0, 1.0, 10.0)))
+            text = f"the removed {file.path} is {describe(data := opened.read())}, but was {describe(expected)}"
+            HISTORY.require(data == expected, "acknowledged data is readable", text)
 
     def _overwrite(self, file: FileModel) -> None:
         offset, data, result = overwritten(file.data, self._draw)

@@ -6,12 +6,12 @@ from tests.system_simulation import checks
 from tests.system_simulation.commands import Command
 from tests.system_simulation.deployment import Deployment
 from tests.system_simulation.disturbances import RECOVERY_S, Disturbances
-from tests.system_simulation.faults import DESTRUCTIVE, Fault
+from tests.system_simulation.faults import Fault
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.inspection import record_daemons
 from tests.system_simulation.machine.scheduler import Waiters, now, sleep, spawn
 from tests.system_simulation.nodes import wait_until
-from tests.system_simulation.plan import Plan, Step
+from tests.system_simulation.plan import DESTRUCTIVE, Plan, Step
 from tests.system_simulation.programs import Workload
 
 _REQUEST_S_MAX = 150.0  # a soft mount waits 30 s for each step of a flush
@@ -59,7 +59,7 @@ class Simulation:
                     sleep(max(0.0, self._last_fault_s + RECOVERY_S - now()))
                 self._faults, self._last_fault_s = self._faults + 1, now()
                 spawn(partial(self._fault, step))
-        sleep(self._plan.seconds - previous)
+        sleep(max(0.0, self._plan.seconds - previous))
         self._changed.wait_until(lambda: not (self._faults or self._commands))
 
     def _command(self, step: Step) -> None:
