@@ -27,6 +27,7 @@ from dwd.model.errors import (
     Unreachable,
 )
 from dwd.model.ids import LogIndex, VolumeId
+from dwd.model.outages import REGION_PAUSED
 from dwd.model.region import RegionAdminState, RegionId
 from dwd.ports import RegionCalls
 from dwd.statemachine.geo import hybrid_clock, stable_cut
@@ -84,7 +85,7 @@ class RegionGossip:
         if not found.is_present:
             raise NotAMember(f"region {found.name} was removed from this group")
         if found.admin_state is RegionAdminState.PAUSED:
-            raise NotAMember(f"region {found.name} is paused here: run `dwd region resume` to continue")
+            raise NotAMember(f"region {found.name} {REGION_PAUSED}: run `dwd region resume` to continue")
         return found.id
 
     async def run(self) -> None:

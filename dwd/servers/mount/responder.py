@@ -1,5 +1,6 @@
 """The output of one mount connection: its replies, and the tasks of the requests that have to wait."""
 
+import errno
 from collections.abc import Awaitable
 from typing import Final
 
@@ -7,7 +8,8 @@ import trio
 
 from dwd.codec.buffer_pool import Buffer, joined
 from dwd.codec.frame import encode_header
-from dwd.model.errors import DwError, NotAMember, NotTrusted, Unreachable
+from dwd.model.errors import DwError, NotAMember, NotTrusted, RegionNotTrusted, Unreachable
+from dwd.model.outages import REGION_PAUSED
 from dwd.ports import ByteStream
 from dwd.servers.mount.committed_replies import CommittedReplies
 from dwd.servers.mount.inflight import Incoming, InflightLimiter
@@ -59,9 +61,10 @@ class Responder:
 
     def refuse(self, correlation: int, failure: DwError) -> None:
         """Reply with an error."""
+        reply = self.traces.failed(correlation, failure)
         if isinstance(failure, NotTrusted | NotAMember):  # a peer has refused this node; no program lacks a permission
-            failure = Unreachable(str(failure))
-        self.reply(correlation, self.traces.failed(correlation, failure))
+            reply = wire.Failed(Unreachable.code if _is_outage(failure) else reply.code, errno.EIO, reply.message)
+        self.reply(correlation, reply)
 
     def reply(self, correlation: int, message: MountReplyMessage, *payload: Buffer) -> None:
         """Send a reply, or with correlation id 0 an unsolicited message."""
@@ -98,3 +101,10 @@ class Responder:
         except OSError:
             self.disconnect()
         self.limiter.ease()
+
+
+def _is_outage(refusal: NotTrusted | NotAMember) -> bool:
+    """Return whether a hard mount should wait: for a pause or a wrong clock, but not after a removal."""
+    if isinstance(refusal, NotAMember):
+        return REGION_PAUSED in str(refusal)
+    return not isinstance(refusal, RegionNotTrusted)
