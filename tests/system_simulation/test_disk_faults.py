@@ -29,6 +29,21 @@ def test_protection_returns_soon_after_a_full_disk_has_space_again():
 
 
 @simulated
+def test_copies_spread_soon_after_a_full_node_has_space_again():
+    region = start_region(Region("east"), 3)
+    wait_until(lambda: region.dwd("protect", "/", "Replica3"), "the mode is set")
+    mount, node = Mount("mount", region, region.nodes[0]).mount(), region.nodes[2]
+    for disk in node.disks:
+        disk.leave_free(0)
+    sleep(40)
+    mount.write_file("/file", b"x" * MIB)
+    sleep(20)
+    for disk in node.disks:
+        disk.leave_free(None)
+    wait_until(lambda: any(any(brick.glob("shards/*/*")) for brick in node.bricks), "the node has a copy", 45)
+
+
+@simulated
 def test_a_cluster_does_not_report_a_lost_mirror_that_it_will_never_replace():
     node = start_region(Region("east"), 3).nodes[0]
     disk = next(disk for disk in node.disks if (disk.path / "brick/metadata/wal").exists())

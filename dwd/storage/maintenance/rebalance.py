@@ -43,6 +43,7 @@ _CHUNK: Final = 64  # segments examined between yields
 _CONCURRENCY: Final = 2  # batches moved concurrently; few, because no data is at risk
 _RETRY_S: Final = 60.0  # retry delay after a brick failed or was full
 _PERIOD_S: Final = 600.0
+_SPACE_POLL_S: Final = 15.0  # no event announces that a full brick has space again
 _IN_FLIGHT_S: Final = 30.0  # time after a brick's return by which all nodes have seen it and committed older writes
 _BALANCE_WALKS_MAX: Final = 3  # further scans would gain too little
 
@@ -149,16 +150,16 @@ class Rebalancer:
             self.wake()
 
     async def _follow_writable(self) -> None:
-        """Start a round whenever a brick becomes writable again, and another one a little later."""
+        """Start a round whenever a brick becomes writable or has space again, and another one a little later."""
         again = inf
 
         async def step() -> None:
             nonlocal again
-            before = self._writable()
-            with trio.move_on_at(again) as waiting:
+            writable, full = self._writable(), set(self._bricks.full())
+            with trio.move_on_at(min(again, trio.current_time() + _SPACE_POLL_S)):
                 await self._bricks.changed.wait()
-            is_back = bool(self._writable() - before)
-            if is_back or waiting.cancelled_caught:
+            is_back = bool(self._writable() - writable or full.difference(self._bricks.full()))
+            if is_back or trio.current_time() >= again:
                 again = trio.current_time() + _IN_FLIGHT_S if is_back else inf
                 self.wake()
 
