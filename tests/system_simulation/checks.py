@@ -1,14 +1,14 @@
 """What must hold once the faults have ended. Shards are counted on the disks, since a daemon's count can be wrong."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from functools import partial
 from pathlib import Path
 
 from dwd.model.lost_and_found import LOST_AND_FOUND
-from dwd.model.protection import parse_protection
+from dwd.model.segment import Segment
 from tests.system_simulation.deployment import DIRECTORIES, Deployment
 from tests.system_simulation.history import HISTORY
-from tests.system_simulation.inspection import inside
+from tests.system_simulation.inspection import inside, is_built, services_of
 from tests.system_simulation.machine.disks import Disk
 from tests.system_simulation.machine.scheduler import sleep
 from tests.system_simulation.model import describe
@@ -25,7 +25,7 @@ _LOST_AND_FOUND = f"/{LOST_AND_FOUND.decode()}/"
 # These record the past, or wait for an operator's decision.
 _HISTORICAL_CODES = {
     *("DWFS_PRIVILEGE_CHANGED", "DWFS_CLOCK_JUMPED", "DWFS_LOCKS_LOST", "DWFS_CHANGES_UNAPPLIED", "DWFS_ANOMALY"),
-    *("DWFS_REGION_UNSHIPPED", "DWFS_UNKNOWN_SHARDS", "DWFS_VOLUME_FILLS", "DWFS_MASS_DELETION", "DWFS_MASS_REWRITE"),
+    *("DWFS_REGION_UNSHIPPED", "DWFS_VOLUME_FILLS", "DWFS_MASS_DELETION", "DWFS_MASS_REWRITE"),
     *("DWFS_SLO_BUDGET_EXHAUSTED", "DWFS_SLO_BUDGET_LOW", "DWFS_SLO_FAST_BURN", "DWFS_SLO_SLOW_BURN"),
     "DWFS_REGION_CONFLICTS",
     *("DWFS_SCRUB_LATE", "DWFS_TRASH_PURGED_EARLY", "DWFS_AUDIT_GAP", "DWFS_RETENTION_CLOCK_BEHIND"),
@@ -77,7 +77,7 @@ def remove_failed_writes(workload: Workload) -> None:
     wait_for_replication(deployment)
     primary = deployment.primary()
     mount = next(mount for mount in deployment.mounts if mount.region is primary)
-    for file in [file for file in workload.files if file.versions[-1].has_failed]:
+    for file in [file for file in workload.files if deployment.has_failed_over and file.has_failed_to_add_data]:
         try:
             read_or_none(mount, file.path)
         except OSError:
@@ -88,18 +88,31 @@ def remove_failed_writes(workload: Workload) -> None:
             file.settle()
 
 
+def _segments(region: Region) -> list[Segment]:
+    """Return the segments in use, also by snapshots and the trash, from the newest replica of each group."""
+
+    def read(services) -> tuple[int, list[Segment]]:
+        return services.consensus._store.applied_index, list(services.mount_services.metadata.state.segments(b"S"))
+
+    replicas = defaultdict(list)
+    for process in filter(is_built, [process for node in region.nodes for process in node.processes]):
+        replicas[process.name.partition("/")[2]].append(read(services_of(process)))
+    return [segment for found in replicas.values() for segment in max(found, key=lambda replica: replica[0])[1]]
+
+
 def _missing_shards(region: Region) -> set[str]:
-    segments = region.dwd("where", "/", "--limit", 1000)["segments"]
+    bricks = {(row["id"], row["path"]) for node in region.nodes for row in node.dwd("brick ls")["bricks"]}
     shards, problems = shards_on_disks(region), set()
-    for row in segments:
-        mode, found = parse_protection(row["protection"]), shards[row["segment"]]
-        if missing := [index for index in range(len(row["bricks"])) if index not in found]:
-            problems.add(f"segment {row['segment']} ({mode.name}) lacks the shards {missing}")
-        elif len(region.nodes) > 2:
-            for node in region.nodes:
-                elsewhere = [index for index, places in found.items() if any(other is not node for other, _ in places)]
-                if len(elsewhere) < mode.k:
-                    problems.add(f"segment {row['segment']} ({mode.name}) would be lost with {node}")
+    for segment in _segments(region):
+        name, holders = f"segment {segment.id:016x} ({segment.protection.name})", Counter[Node]()
+        for index, brick in enumerate(segment.bricks):
+            places = shards[f"{segment.id:016x}"][index]
+            holders.update(nodes := [node for node, path in places if (brick, str(path.parents[2])) in bricks])
+            if not nodes:
+                problems.add(f"{name} lacks shard {index} on brick {brick}")
+        for node, count in holders.items() if len(region.nodes) > 2 else ():
+            if holders.total() - count < segment.protection.k:
+                problems.add(f"{name} would be lost with {node}")
     return problems
 
 
@@ -198,8 +211,6 @@ def check_space_returns(deployment: Deployment) -> None:
             region.dwd("snapshot rm", snapshot["name"])
         if deployment.plan.has_trash and region.dwd("trash status")["inodes"]:
             region.dwd("trash empty")
-        if any(found["code"] == "DWFS_UNKNOWN_SHARDS" for found in region.dwd("health")["codes"]):
-            region.dwd("brick purge")
         if shards := shards_on_disks(region):
             places = [str(path) for found in shards.values() for places in found.values() for _, path in places]
             raise CommandFailed("shards", f"{len(places)} remain, such as {places[:4]}")

@@ -7,8 +7,11 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import asdict
 from functools import partial
+from typing import NoReturn
 
 from tests.system_simulation import runner
 from tests.system_simulation.plan import KINDS, TOPOLOGIES, Plan, choose
@@ -17,22 +20,26 @@ from tests.system_simulation.reverts import REVERTS, revert
 
 _clock = time.monotonic  # the real one
 _STORY_LINES = 150
+_MISSES_MAX = 5000  # seeds; even the rarest combination that exists comes sooner
 
 
-def _numbers(text: str) -> list[int]:
+def _ranges(text: str) -> list[range]:
     """Parse a list such as 1,4..7, which includes both ends."""
-    ranges = (part.partition("..") for part in text.split(",") if part.strip())
-    return [number for first, _, last in ranges for number in range(int(first), int(last or first) + 1)]
+    parts = (part.partition("..") for part in text.split(",") if part.strip())
+    with suppress(ValueError):
+        if all(ranges := [range(int(first), int(last if dots else first) + 1) for first, dots, last in parts]):
+            return ranges
+    raise argparse.ArgumentTypeError(f"{text!r} is not a list of numbers and ascending ranges, such as 1,4..7")
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="scripts/simulate", description="Simulate the whole system from seeds.")
     add = parser.add_argument
-    add("--seeds", type=_numbers, metavar="A..B", help="the seeds to run (default: new ones, for --minutes)")
+    add("--seeds", type=_ranges, metavar="A..B", help="the seeds to run (default: new ones, for --minutes)")
     add("--minutes", type=float, metavar="M", help="start no seed after this much real time")
     add("--topology", choices=TOPOLOGIES, help="run only the seeds that choose this deployment")
     add("--with", dest="kind", choices=KINDS, metavar="KIND", help="only the seeds that choose this fault or command")
-    add("--steps", type=_numbers, metavar="N,N", help="keep only these faults and commands of the plan")
+    add("--steps", type=_ranges, metavar="N,N", help="keep only these faults and commands of the plan")
     add("--reduce", action="store_true", help="after a failure, search for fewer steps that break the same rule")
     add("--trace", action="store_true", help="print the whole history, with every call and log message")
     add("--plan", action="store_true", help="print what the seeds choose, and run nothing")
@@ -74,28 +81,46 @@ def _report(plan: Plan, outcome: runner.Outcome, options: argparse.Namespace) ->
     sys.stdout.flush()
 
 
-def _plans(options: argparse.Namespace) -> Iterator[Plan]:
-    seeds: Iterable[int] = options.seeds or itertools.count(int.from_bytes(os.urandom(4)))
-    deadline = _clock() + 60 * (options.minutes or float("inf"))
-    chosen = (plan for plan in map(choose, seeds) if options.topology in {None, plan.topology})
-    chosen = (plan for plan in chosen if options.kind in {None, *(step.kind for step in plan.steps)})
-    plans = (plan if options.steps is None else plan.only(options.steps) for plan in chosen)
-    return itertools.takewhile(lambda _: _clock() < deadline, plans)
+def _plans(options: argparse.Namespace, refuse: Callable[[str], NoReturn]) -> Iterator[Plan]:
+    deadline, misses, has_matched = _clock() + 60 * (options.minutes or float("inf")), 0, False
+    for plan in map(choose, itertools.chain(*options.seeds or [itertools.count(int.from_bytes(os.urandom(4)))])):
+        if _clock() > deadline if has_matched else misses > _MISSES_MAX:
+            break
+        if options.topology not in {None, plan.topology} or options.kind not in {None, *(s.kind for s in plan.steps)}:
+            misses += 1
+            continue
+        if any(numbers[0] < 0 or numbers[-1] >= len(plan.steps) for numbers in options.steps or ()):
+            refuse(f"--steps: seed {plan.seed} has only the steps 0..{len(plan.steps) - 1}")
+        has_matched = True
+        yield plan if options.steps is None else plan.only(list(itertools.chain(*options.steps)))
+    if not has_matched:
+        refuse(f"none of {misses} seeds matches --topology and --with")
 
 
-def main() -> int:
+def main(arguments: list[str] | None = None) -> int:
     parser = _parser()
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
+    if options.jobs < 1 or not (options.minutes is None or options.minutes > 0):
+        parser.error("--jobs and --minutes must be greater than 0")
     if not (options.seeds or options.minutes):
         parser.error("give --seeds or --minutes")
+    plans = _plans(options, parser.error)
     if options.plan:
-        print(*itertools.islice(_plans(options), len(options.seeds or [0])), sep="\n\n")
+        for plan in itertools.islice(plans, None if options.seeds else 1):
+            print(json.dumps(asdict(plan)) if options.json else f"{plan}\n")
         return 0
     if options.revert:
         revert(options.revert)
     runner.prepare()
-    plans, started, passed, failed, reached = _plans(options), {}, 0, [], Counter()
+    return _run(plans, options)
+
+
+def _run(plans: Iterator[Plan], options: argparse.Namespace) -> int:
+    started, passed, failed, reached = {}, 0, [], Counter()
     for outcome in runner.run_all((_run_of(started.setdefault(plan.seed, plan)) for plan in plans), options.jobs):
+        if outcome.rule == runner.UNSUPPORTED:
+            print(f"scripts/simulate: {outcome.violation}", file=sys.stderr)
+            return 3
         plan = started[outcome.seed]
         reached.update(outcome.reached)
         passed += not outcome.rule
@@ -110,7 +135,7 @@ def main() -> int:
     if not options.json:
         print("reached:", ", ".join(f"{name} {count}" for name, count in sorted(reached.items())))
         print(f"{passed} seeds passed, {len(failed)} failed", *sorted(failed))
-    return 1 if failed or not passed else 0
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -39,12 +39,12 @@ class Command:
             self._node.dwd(command)
 
     def snapshot(self) -> None:
-        may_be_stale = len(self._deployment.regions) > 1
-        expected = [file.watch(may_be_stale=may_be_stale) for file in self._workload.files]
+        expected = [file.watch() for file in self._workload.files]
         self._node.dwd("snapshot create", name := f"step{self._step.number}")
         for observation in expected:
             observation.last = len(observation.file.versions)
-        self._workload.snapshots.append(snapshot := Snapshot(name, self._region, expected))
+        snapshot = Snapshot(name, self._region, expected, self._deployment.may_lag(self._region))
+        self._workload.snapshots.append(snapshot)
         if self._draw.random() < 0.3:
             sleep(self._draw.uniform(0, 30))
             snapshot.is_removed = True

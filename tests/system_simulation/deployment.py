@@ -5,8 +5,10 @@ import random
 from collections.abc import Sequence
 from contextlib import suppress
 
+from dwd.model.region import NO_REGION
 from dwd.model.units import GIB
-from dwd.storage.maintenance import healing
+from dwd.statemachine.schema import region_rows
+from dwd.storage.maintenance import healing, rebalance
 from tests.system_simulation.machine.network import NETWORK
 from tests.system_simulation.machine.scheduler import SCHEDULER, Host
 from tests.system_simulation.mounts import Mount
@@ -34,7 +36,8 @@ def shorten_timers() -> None:
         module, _, constant = name.rpartition(".")
         assert hasattr(importlib.import_module(module), constant), name
         setattr(importlib.import_module(module), constant, seconds)
-    healing.Healer.__init__.__kwdefaults__["grace_s"] = healing.GRACE_S
+    for task in (healing.Healer, rebalance.Rebalancer):
+        task.__init__.__kwdefaults__["grace_s"] = healing.GRACE_S
 
 
 def start_region(
@@ -79,6 +82,7 @@ class Deployment:
         self.plan = plan
         self.regions: list[Region] = []
         self.mounts: list[Mount] = []
+        self.has_failed_over = False
 
     @property
     def data_regions(self) -> list[Region]:
@@ -114,7 +118,16 @@ class Deployment:
         for _ in plan.mounts[1:]:
             self._add_mount(draw)
 
+    def may_lag(self, region: Region) -> bool:
+        """Return whether a region may have lacked an acknowledged change, because it was not always the primary."""
+        return self.has_failed_over or region is not self.regions[0]
+
     def _configure_regions(self) -> None:
+        def put_realm(state, record, put=region_rows.put_realm) -> None:
+            self.has_failed_over |= record.former not in {NO_REGION, record.primary}
+            put(state, record)
+
+        region_rows.put_realm = put_realm
         link_regions(*self.regions)
         primary, degraded = self.regions[0], "allow" if self.plan.allows_degraded_writes else "refuse"
         primary.dwd("geo level", "/", "quorum")

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.machine.scheduler import now
 from tests.system_simulation.mounts import Mount
+from tests.system_simulation.nodes import Node
 
 RECOVERY_S = 20.0  # after a fault, for elections, reconnections and probes
 _AFTERMATH_S = 45.0  # a call that has waited during a fault reports its failure this much later
@@ -22,6 +23,7 @@ class Disturbance:
     text: str
     began: float
     excuses: Callable[[Mount], bool]
+    stops: Node | None
     is_fault: bool
     ended: float = math.inf
 
@@ -35,9 +37,14 @@ class Disturbances:
 
     @contextmanager
     def during(
-        self, text: str, excuses: Callable[[Mount], bool] = lambda _: False, *, is_fault: bool = True
+        self,
+        text: str,
+        excuses: Callable[[Mount], bool] = lambda _: False,
+        stops: Node | None = None,
+        *,
+        is_fault: bool = True,
     ) -> Iterator[None]:
-        self._all.append(disturbance := Disturbance(text, now(), excuses, is_fault))
+        self._all.append(disturbance := Disturbance(text, now(), excuses, stops, is_fault))
         HISTORY.note(f"BEGIN {text}", source="fault" if is_fault else "operator")
         try:
             yield
@@ -50,6 +57,9 @@ class Disturbances:
         recent = [found for found in self._all if began <= found.ended + _AFTERMATH_S]
         faults = [found for found in self._all if found.is_fault]
         return any(found.excuses(mount) or (found.is_fault and any(map(found.overlaps, faults))) for found in recent)
+
+    def may_stop(self, node: Node) -> bool:
+        return any(found.stops is node and now() < found.ended + RECOVERY_S for found in self._all)
 
     def faults_since(self, time: float) -> int:
         return sum(found.is_fault and found.ended + RECOVERY_S > time for found in self._all)

@@ -1,7 +1,7 @@
 """The faults of a plan. Each method injects one, waits, and undoes it as an operator would.
 
-A fault that destroys data or rolls a node back first waits until the region reports itself protected, and keeps other
-faults away until it does so again. The product promises nothing beyond that.
+A fault that destroys data or rolls a node back first waits until the region reports itself protected, and no other
+fault begins until it has ended. The product promises nothing beyond that.
 """
 
 import random
@@ -97,17 +97,22 @@ class Fault:
         return node, self._claim(node.disks)
 
     @contextmanager
-    def _during(self, target: object, excuses: Callable[[Mount], bool] = lambda _: False) -> Iterator[None]:
-        with self._disturbances.during(f"step {self._step.number}, {self._step.kind}: {target}", excuses):
+    def _during(
+        self, target: object, excuses: Callable[[Mount], bool] = lambda _: False, stops: Node | None = None
+    ) -> Iterator[None]:
+        """`stops` is a node whose processes may end with an error. The operator starts it again afterward."""
+        with self._disturbances.during(f"step {self._step.number}, {self._step.kind}: {target}", excuses, stops):
             self._workload.burst()
             sleep(self._draw.uniform(0, self._draw.choice((0.01, 0.05, 0.3))))
             yield
+            if stops is not None and stops.is_wanted:
+                stops.start()
             self._workload.burst()
 
-    def _without(self, node: Node):
+    def _without(self, node: Node, *, may_exit: bool = False):
         """A cluster tolerates the loss of one node, except for that node's own mounts."""
         is_alone = len(node.region.nodes) < 3 and not node.region.is_witness
-        return self._during(node, lambda mount: is_alone or mount.node is node)
+        return self._during(node, lambda mount: is_alone or mount.node is node, node if may_exit else None)
 
     # Processes
 
@@ -247,16 +252,24 @@ class Fault:
             sleep(self._seconds)
             disk.recover()
 
+    def _any_disk(self):
+        """Choose a brick, or sometimes the metadata disk, without which the whole node fails."""
+        if self._draw.random() < 0.7:
+            _, disk = self._disk()
+            return disk, self._during(disk.path)
+        node = self._node()
+        return self._claim([node.data_disk]), self._without(node, may_exit=self._step.kind == "failing disk")
+
     def hung_disk(self) -> None:
-        _, disk = self._disk()
-        with self._during(disk.path):
+        disk, disturbance = self._any_disk()
+        with disturbance:
             disk.is_hung = True
             sleep(self._seconds)
             disk.recover()
 
     def failing_disk(self) -> None:
-        _, disk = self._disk()
-        with self._during(disk.path):
+        disk, disturbance = self._any_disk()
+        with disturbance:
             disk.is_failing = True
             sleep(self._seconds)
             disk.recover()

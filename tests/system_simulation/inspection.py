@@ -24,6 +24,10 @@ def record_daemons() -> None:
     node.build_node = group_node.build_node = _build_and_record
 
 
+def is_built(daemon: Process) -> bool:
+    return daemon in _DAEMONS
+
+
 def services_of(daemon: Process) -> Services:
     """Return what a daemon or group process has built. Reading and patching are safe; call methods with inside()."""
     return _DAEMONS[daemon][0]

@@ -33,6 +33,12 @@ class FileModel:
     def data(self) -> bytes | None:
         return self.versions[-1].data
 
+    @property
+    def has_failed_to_add_data(self) -> bool:
+        """Whether the last write has failed, and may have been to a range that had no data."""
+        old = self.versions[self.durable].data or b""
+        return self.versions[-1].has_failed and (len(self.data) > len(old) or bytes(_BLOCK_BYTES) in old)
+
     def begin(self, data: bytes | None, *, is_atomic: bool = False) -> Version:
         self.versions.append(Version(data, not is_atomic))
         return self.versions[-1]
@@ -41,10 +47,10 @@ class FileModel:
         self.versions[-1].is_in_progress = False
         self.durable = self.eventual = len(self.versions) - 1
 
-    def watch(self, *, may_be_stale: bool = False) -> "Observation":
+    def watch(self) -> "Observation":
         """Begin a read."""
-        is_changing = may_be_stale or any(version.is_in_progress for version in self.versions[self.durable :])
-        return Observation(self, 0 if may_be_stale else self.durable, len(self.versions), is_changing)
+        is_changing = any(version.is_in_progress for version in self.versions[self.durable :])
+        return Observation(self, self.durable, len(self.versions), is_changing)
 
 
 @dataclass
@@ -55,23 +61,22 @@ class Observation:
     is_changing: bool
     last: int | None = None  # the number of versions when it ended
 
-    def objection(self, data: bytes | None) -> str:
-        versions = self.file.versions[self.first : self.last]
-        possible = [version.data for version in versions]
+    def objection(self, data: bytes | None, *, may_be_stale: bool = False) -> str:
+        versions = self.file.versions[: self.last]
+        possible = [version.data for version in versions[0 if may_be_stale else self.first :]]
         if data in possible:
             return ""
-        may_be_mixed = self.is_changing or self.first + len(versions) > self.known
-        if data is not None and may_be_mixed and _has_only_blocks_of(data, list(filter(None, possible))):
+        may_be_mixed = may_be_stale or self.is_changing or len(versions) > self.known
+        if data is not None and may_be_mixed and _is_mixture(data, [content or b"" for content in possible]):
             return ""
         return f"{self.file.path} is {describe(data)}, but should be {' or '.join(map(describe, possible))}"
 
 
-def _has_only_blocks_of(data: bytes, contents: list[bytes]) -> bool:
-    """Return whether each block comes from one of the contents, or from a hole in a file that is being written."""
+def _is_mixture(data: bytes, contents: list[bytes]) -> bool:
+    """Return whether each block comes from one of the contents, and none is missing that all of them have."""
     blocks = ((start, data[start : start + _BLOCK_BYTES]) for start in range(0, len(data), _BLOCK_BYTES))
-    return len(data) <= max(map(len, contents), default=0) and all(
-        not any(block) or any(block == content[start : start + len(block)] for content in contents)
-        for start, block in blocks
+    return len(data) >= min(map(len, contents)) and all(
+        any(block == content[start : start + len(block)] for content in contents) for start, block in blocks
     )
 
 

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from tests.system_simulation.deployment import DIRECTORIES, SHARED, Deployment
 from tests.system_simulation.disturbances import Disturbances
@@ -28,6 +29,7 @@ class Snapshot:
     name: str
     region: Region
     expected: list[Observation]
+    may_be_stale: bool
     seen: dict[str, bytes | None] = field(default_factory=dict)
     is_removed: bool = False
 
@@ -91,7 +93,8 @@ class Workload:
             if not snapshot.is_removed:
                 raise
         if not snapshot.is_removed:
-            objection, first = expected.objection(data), snapshot.seen.setdefault(path, data)
+            objection = expected.objection(data, may_be_stale=snapshot.may_be_stale)
+            first = snapshot.seen.setdefault(path, data)
             HISTORY.require(not objection, "snapshots do not change", f"in {snapshot.name}, {objection}")
             text = f"{path} in {snapshot.name} was {describe(first)}, and is now {describe(data)}"
             HISTORY.require(data == first, "snapshots do not change", text)
@@ -113,7 +116,6 @@ class Program:
         self._workload, self._mount = workload, mount
         self._draw = random.Random(f"{self.name} {workload.deployment.plan.seed}")
         self._hurried = 0  # operations that follow without a pause
-        self._has_regions = len(workload.deployment.regions) > 1
 
     def run(self) -> None:
         while not self._workload.is_stopping:
@@ -324,12 +326,12 @@ class Reader(Program):
             self._read(self._draw.choice(workload.files[-self._draw.choice((3, 30, 1000)) :]))
 
     def _read(self, file: FileModel) -> None:
-        observation = file.watch(may_be_stale=self._has_regions)
+        observation, may_lag = file.watch(), partial(self._workload.deployment.may_lag, self._mount.region)
         with self._attempt(f"read {file.path}"):
             try:
-                objection = observation.objection(read_or_none(self._mount, file.path))
+                objection = observation.objection(read_or_none(self._mount, file.path), may_be_stale=may_lag())
             except OSError as error:
-                is_replaced = observation.is_changing or len(file.versions) - 1 > observation.first
+                is_replaced = may_lag() or observation.is_changing or len(file.versions) - 1 > observation.first
                 if error.errno != errno.ESTALE or not is_replaced:
                     raise
             else:

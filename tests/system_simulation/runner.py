@@ -21,6 +21,8 @@ _SIMULATED_S_MAX = 6 * 3600
 _WATCH_S = 60  # of processor time
 _PROGRESS_S_MIN = 0.1  # of simulated time; a run that advances less in that time is stuck in a loop
 
+UNSUPPORTED = "unsupported machine"  # in place of a rule
+
 Script = Callable[[], None]
 
 
@@ -75,7 +77,10 @@ def _simulate(seed: int, script: Script, report: Callable[[Outcome], None]) -> N
             finish()
         watched_s = SCHEDULER.now
 
-    disks.isolate()
+    try:
+        disks.isolate()
+    except OSError as error:
+        report(Outcome(seed, UNSUPPORTED, str(error)))
     ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
     SCHEDULER.at(_SIMULATED_S_MAX, lambda: HISTORY.record_violation("every run ends", "the script still waits"))
     began, watched_s = _clock(), 0.0

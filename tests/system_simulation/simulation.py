@@ -9,7 +9,7 @@ from tests.system_simulation.disturbances import RECOVERY_S, Disturbances
 from tests.system_simulation.faults import Fault
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.inspection import record_daemons
-from tests.system_simulation.machine.scheduler import Waiters, now, sleep, spawn
+from tests.system_simulation.machine.scheduler import SCHEDULER, Process, Waiters, now, sleep, spawn
 from tests.system_simulation.nodes import wait_until
 from tests.system_simulation.plan import DESTRUCTIVE, Plan, Step
 from tests.system_simulation.programs import Workload
@@ -31,6 +31,7 @@ class Simulation:
         record_daemons()
         self._deployment.start()
         self._workload.start()
+        SCHEDULER.at_exit.append(self._check_exit)
         spawn(self._watch)
         self._run_steps()
         HISTORY.note("the faults have ended")
@@ -98,6 +99,14 @@ class Simulation:
                     is_late = name != "setlk" and now() > max(began, mount.process.resumed_at) + _REQUEST_S_MAX
                     text = f"{name} has waited on {mount} since {began:.3f}"
                     HISTORY.require(not is_late or mount.process.is_paused, "every call ends", text)
+
+    def _check_exit(self, process: Process) -> None:
+        """A restart must not hide an error. A mount reports lost writes when it ends, however old they are."""
+        name, disturbances = process.name.partition("/")[0], self._workload.disturbances
+        excuses = [disturbances.may_stop(node) for node in self._deployment.nodes if node.name == name]
+        excuses += [disturbances.excuse(mount, 0.0) for mount in self._deployment.mounts if mount.name == name]
+        if process.status > 0 and not all(excuses):
+            HISTORY.record_violation("no crash", f"{process.name} has exited with {process.status} {process.stderr}")
 
     def _check(self) -> None:
         deployment = self._deployment

@@ -13,6 +13,7 @@ from tests.system_simulation.deployment import start_region
 from tests.system_simulation.inspection import record_daemons, services_of
 from tests.system_simulation.machine.fuse import Session
 from tests.system_simulation.machine.scheduler import current_process, now, sleep
+from tests.system_simulation.model import FileModel
 from tests.system_simulation.nodes import Region
 from tests.system_simulation.plan import Step, choose
 from tests.system_simulation.scripted import breaks
@@ -110,6 +111,22 @@ def test_a_row_that_only_one_replica_has():
     region = start_region(Region("east"), 3)
     services_of(region.nodes[1].daemon).consensus._store.put(b"\xfe", b"stray")
     checks.check_replicas(region)
+
+
+@pytest.mark.parametrize("data", [b"", bytes(8192), b"n" * 4096], ids=["empty", "zeros", "short"])
+def test_a_failed_overwrite_does_not_excuse_the_loss_of_synced_data(data):
+    file = FileModel("/file", 0)
+    file.begin(b"o" * 8192)
+    file.settle()
+    file.begin(b"n" * 8192)
+    assert not file.watch().objection(b"n" * 4096 + b"o" * 4096)
+    assert file.watch().objection(data)
+
+
+@breaks("no crash")
+def test_a_daemon_that_fails_without_a_cause():
+    mounts.Mount.unlink = lambda mount, _: mount.node.daemon.exit(1)
+    _simulate()
 
 
 @breaks("no crash")

@@ -77,6 +77,22 @@ def test_reduction_keeps_only_the_steps_that_break_the_same_rule():
     assert failure.rule == "first"
 
 
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        ("--seeds 5..1", "ascending ranges"),
+        ("--seeds x", "ascending ranges"),
+        ("--seeds 0..4000000000 --steps 99", "has only the steps"),
+        ("--seeds 1 --minutes 0", "greater than 0"),
+        ("--minutes 1 --topology single --with promote", "seeds matches"),
+    ],
+)
+def test_bad_options_are_refused_with_their_cause(words, cause, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        cli.main([*words.split(), "--plan"])
+    assert cause in capsys.readouterr().err
+
+
 def test_every_revert_still_applies():
     for module, fixed, _ in (edit for edits in REVERTS.values() for edit in edits):
         assert Path(importlib.util.find_spec(module).origin).read_text(encoding="utf-8").count(fixed) == 1, module

@@ -154,16 +154,20 @@ def _sync(file: object) -> None:
 
 
 def _require_working(path: object) -> None:
-    if isinstance(path, int) or current_process() is None or current_process().name == "simulator":
+    process = current_process()
+    if isinstance(path, int) or SCHEDULER.thread is None or process.name == "simulator" or not process.is_running:
         return
     for disk in [disk for disk in _DISKS.values() if (disk.is_failing or disk.is_hung) and not disk.is_absent]:
         if Path(os.fsdecode(path)).is_relative_to(disk.path):
             disk.access(0.0 if _is_main_thread() else 0.1)
 
 
-def _open_stream(file: object, *arguments: object, **options: object) -> io.IOBase:
-    _require_working(file)
-    return _stream(file, *arguments, **options)
+def _on_path(call: Callable[..., object]) -> Callable[..., object]:
+    def wrapped(file: object, *arguments: object, **options: object) -> object:
+        _require_working(file)
+        return call(file, *arguments, **options)
+
+    return wrapped
 
 
 def _open_file(path: object, flags: int, *arguments: int, **options: int) -> int:
@@ -227,7 +231,9 @@ def install() -> None:
     import sqlcipher3.dbapi2
 
     os.open, os.close, os.dup = _open_file, _close_file, _duplicate
-    io.open = builtins.open = _open_stream
+    io.open = builtins.open = _on_path(_stream)
+    for name in ("rename", "replace", "link", "unlink", "mkdir", "rmdir", "listdir", "scandir", "statvfs"):
+        setattr(os, name, _on_path(getattr(os, name)))
     os.fchmod = lambda descriptor, mode: _fchmod(descriptor, mode) if descriptor < FIRST_DESCRIPTOR else None
     os.fsync = os.fdatasync = _on_disk(_sync, 1.0)
     os.preadv = _read_vector
