@@ -16,11 +16,11 @@ from typing import NoReturn
 from tests.system_simulation import runner
 from tests.system_simulation.plan import KINDS, TOPOLOGIES, Plan, choose
 from tests.system_simulation.reduction import reduce
-from tests.system_simulation.reverts import REVERTS, revert
+from tests.system_simulation.reverts import REVERTS, can_notice, revert
 
 _clock = time.monotonic  # the real one
 _STORY_LINES = 150
-_MISSES_MAX = 5000  # seeds; even the rarest combination that exists comes sooner
+_MISSES_MAX = 20_000  # seeds, after which a selection counts as impossible
 
 
 def _ranges(text: str) -> list[range]:
@@ -44,7 +44,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--trace", action="store_true", help="print the whole history, with every call and log message")
     add("--plan", action="store_true", help="print what the seeds choose, and run nothing")
     add("--first", action="store_true", help="stop at the first failure")
-    add("--revert", choices=REVERTS, help="undo an earlier fix in memory, to see whether the seeds notice")
+    add("--revert", choices=REVERTS, help="undo an earlier fix in memory, and run only the seeds that can notice")
     add("--jobs", type=int, default=len(os.sched_getaffinity(0)), metavar="N", help="seeds to run at once")
     add("--json", action="store_true", help="print one JSON object for each seed")
     return parser
@@ -81,12 +81,20 @@ def _report(plan: Plan, outcome: runner.Outcome, options: argparse.Namespace) ->
     sys.stdout.flush()
 
 
+def _is_selected(plan: Plan, options: argparse.Namespace) -> bool:
+    return (
+        options.topology in {None, plan.topology}
+        and options.kind in {None, *(step.kind for step in plan.steps)}
+        and (options.revert is None or can_notice(plan, options.revert))
+    )
+
+
 def _plans(options: argparse.Namespace, refuse: Callable[[str], NoReturn]) -> Iterator[Plan]:
     deadline, misses, has_matched = _clock() + 60 * (options.minutes or float("inf")), 0, False
     for plan in map(choose, itertools.chain(*options.seeds or [itertools.count(int.from_bytes(os.urandom(4)))])):
         if _clock() > deadline if has_matched else misses > _MISSES_MAX:
             break
-        if options.topology not in {None, plan.topology} or options.kind not in {None, *(s.kind for s in plan.steps)}:
+        if not _is_selected(plan, options):
             misses += 1
             continue
         if any(numbers[0] < 0 or numbers[-1] >= len(plan.steps) for numbers in options.steps or ()):
@@ -94,7 +102,7 @@ def _plans(options: argparse.Namespace, refuse: Callable[[str], NoReturn]) -> It
         has_matched = True
         yield plan if options.steps is None else plan.only(list(itertools.chain(*options.steps)))
     if not has_matched:
-        refuse(f"none of {misses} seeds matches --topology and --with")
+        refuse(f"none of {misses} seeds matches --topology, --with and --revert")
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -3,6 +3,8 @@
 import sys
 from importlib.machinery import PathFinder, SourceFileLoader
 
+from tests.system_simulation.plan import Plan
+
 # Each is named after the commit of the fix, and has the module, today's text, and the text that brings the bug back.
 REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {
     "5856b1d9": (  # a relayed mount stays with a replica that hangs
@@ -41,6 +43,26 @@ REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("dwd.cluster.membership_plan", "_is_ready(id_, view) and view.has_caught_up(id_)", "_is_ready(id_, view)"),
     ),
 }
+
+
+def can_notice(plan: Plan, name: str) -> bool:
+    """Return whether a plan has the deployment and a fault that the bug needs. Its targets and timing remain random."""
+
+    def has(*kinds: str, seconds: float = 0.0) -> bool:
+        return any(step.kind in kinds and step.seconds >= seconds for step in plan.steps)
+
+    is_cluster, is_busy = plan.topology == "three", len(plan.mounts) > 2
+    has_only_clients = all("client-only" in options for options in plan.mounts)
+    return {
+        "5856b1d9": is_cluster and plan.is_serial and has_only_clients and has("pause group", seconds=35),
+        "061c1759": plan.region_sizes == (3, 3, 1) and plan.is_serial and is_busy and has("pause", seconds=35),
+        "ef501d93": is_cluster and is_busy and has("lost disk"),
+        "f3990373": is_cluster and plan.protection == "4+2" and has("damaged shards"),
+        "f9ceb298": plan.is_serial and has("flapping disk"),
+        "4b800683": plan.region_sizes == (1, 1, 1) and is_busy and has("isolate region", seconds=28),
+        "7a7b5637": plan.region_sizes == (1, 1, 1) and is_busy and not plan.is_serial and has("kill", "kill region"),
+        "144ac872": has("add node") and has("kill", "crash host"),
+    }[name]
 
 
 def revert(name: str) -> None:

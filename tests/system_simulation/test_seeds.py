@@ -84,7 +84,7 @@ def test_reduction_keeps_only_the_steps_that_break_the_same_rule():
         ("--seeds x", "ascending ranges"),
         ("--seeds 0..4000000000 --steps 99", "has only the steps"),
         ("--seeds 1 --minutes 0", "greater than 0"),
-        ("--minutes 1 --topology single --with promote", "seeds matches"),
+        ("--seeds 1..50 --topology single --with promote", "seeds matches"),
     ],
 )
 def test_bad_options_are_refused_with_their_cause(words, cause, capsys):
