@@ -82,18 +82,16 @@ def _report(plan: Plan, outcome: runner.Outcome, options: argparse.Namespace) ->
 
 
 def _is_selected(plan: Plan, options: argparse.Namespace) -> bool:
-    return (
-        options.topology in {None, plan.topology}
-        and options.kind in {None, *(step.kind for step in plan.steps)}
-        and (options.revert is None or can_notice(plan, options.revert))
-    )
+    return options.topology in {None, plan.topology} and options.kind in {None, *(step.kind for step in plan.steps)}
 
 
 def _plans(options: argparse.Namespace, refuse: Callable[[str], NoReturn]) -> Iterator[Plan]:
     deadline, misses, has_matched = _clock() + 60 * (options.minutes or float("inf")), 0, False
     for plan in map(choose, itertools.chain(*options.seeds or [itertools.count(int.from_bytes(os.urandom(4)))])):
-        if _clock() > deadline if has_matched else misses > _MISSES_MAX:
+        if ((has_matched or misses) and _clock() > deadline) or (misses > _MISSES_MAX and not has_matched):
             break
+        if options.revert and not can_notice(plan, options.revert):
+            continue
         if not _is_selected(plan, options):
             misses += 1
             continue
@@ -102,7 +100,7 @@ def _plans(options: argparse.Namespace, refuse: Callable[[str], NoReturn]) -> It
         has_matched = True
         yield plan if options.steps is None else plan.only(list(itertools.chain(*options.steps)))
     if not has_matched:
-        refuse(f"none of {misses} seeds matches --topology, --with and --revert")
+        refuse("none of the seeds matches --topology, --with and --revert")
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -20,7 +20,7 @@ from tests.system_simulation.disturbances import Disturbances
 from tests.system_simulation.history import HISTORY
 from tests.system_simulation.machine.disks import ROOT, Disk
 from tests.system_simulation.machine.network import NETWORK
-from tests.system_simulation.machine.scheduler import Host, now, sleep
+from tests.system_simulation.machine.scheduler import SCHEDULER, Host, now, sleep
 from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import CommandFailed, Node, Region, wait_until
 from tests.system_simulation.plan import Step
@@ -104,6 +104,7 @@ class Fault:
         with self._disturbances.during(f"step {self._step.number}, {self._step.kind}: {target}", excuses, stops):
             self._workload.burst()
             sleep(self._draw.uniform(0, self._draw.choice((0.01, 0.05, 0.3))))
+            SCHEDULER.after(self._draw.uniform(0, 0.5), self._workload.burst)  # before anything has noticed the fault
             yield
             if stops is not None and stops.is_wanted:
                 stops.start()
@@ -324,7 +325,7 @@ class Fault:
         with self._during(disk.path):
             disk.replace()
             sleep(self._seconds)
-            self._workload.stream(self._draw.choice((0.0, 1.0, 1.0)))
+            self._workload.stream(self._draw.choice((0.0, 1.5, 1.5)))
             for brick in bricks:
                 wait_until(
                     lambda brick=brick: node.dwd("brick replace", brick, path), f"brick {brick} is replaced", 300

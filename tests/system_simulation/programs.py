@@ -59,7 +59,7 @@ class Workload:
         self.deployment.mounts[0].sync_directory(DIRECTORIES[0])
         sleep(2.0)  # until other regions have them
         for mount in self.deployment.mounts:
-            kinds = (Writer, Reader, Appender, *[Locker] * (mount.region is self.deployment.regions[0]))
+            kinds = (Writer, Mover, Reader, Appender, *[Locker] * (mount.region is self.deployment.regions[0]))
             for kind in (*kinds, *[Rival] * (self.deployment.plan.has_active_active and not mount.root)):
                 self._programs.append(program := kind(self, mount))
                 self._processes.append(Process(mount.host, program.name, program.run))
@@ -257,7 +257,7 @@ class Writer(Program):
         expected = file.data
         with self._attempt(f"read {file.path} after its removal"), self._mount.open(file.path) as opened:
             self._remove(file)
-            sleep(self._draw.choice((0.0, 1.0, 10.0)))
+            self._workload.hurry.wait_until(lambda: self._hurried, self._draw.choice((0.0, 1.0, 10.0)))
             text = f"the removed {file.path} is {describe(data := opened.read())}, but was {describe(expected)}"
             HISTORY.require(data == expected, "acknowledged data is readable", text)
 
@@ -309,6 +309,30 @@ class Writer(Program):
                 self._mount.sync_directory(source.path.rpartition("/")[0])
                 for file in (source, *others):
                     file.settle()
+
+
+class Mover(Writer):
+    """Renames a file in a directory of its own, as a mail queue does. A writer mostly meets a fault in an fsync."""
+
+    weight = 0.5
+    _directory = ""
+
+    def hurry(self) -> None:
+        self._hurried = 1
+
+    def step(self) -> None:
+        if self._files:
+            self._move(self._files[0])
+        elif self._directory:
+            self._create(self._directory, self._draw.randbytes(4096))
+        else:
+            self._names += 1
+            parent = self._draw.choice(DIRECTORIES)
+            with self._attempt(f"create a queue in {parent}"):
+                self._mount.mkdir(directory := f"{parent}/{self.name}-{self._names}")
+                self._mount.sync_directory(parent)
+                self._directory, self._hurried = directory, 1
+        self._forget_unsettled()
 
 
 class Reader(Program):

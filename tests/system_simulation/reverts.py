@@ -53,9 +53,10 @@ def can_notice(plan: Plan, name: str) -> bool:
 
     is_cluster, is_busy = plan.topology == "three", len(plan.mounts) > 2
     has_only_clients = all("client-only" in options for options in plan.mounts)
+    is_isolated = plan.is_serial and len(plan.steps) < 3  # other steps could excuse the failed call
     return {
-        "5856b1d9": is_cluster and plan.is_serial and has_only_clients and has("pause group", seconds=35),
-        "061c1759": plan.region_sizes == (3, 3, 1) and plan.is_serial and is_busy and has("pause", seconds=35),
+        "5856b1d9": is_cluster and is_isolated and has_only_clients and has("pause group", seconds=35),
+        "061c1759": plan.region_sizes == (3, 3, 1) and is_isolated and is_busy and has("pause", seconds=35),
         "ef501d93": is_cluster and is_busy and has("lost disk"),
         "f3990373": is_cluster and plan.protection == "4+2" and has("damaged shards"),
         "f9ceb298": plan.is_serial and has("flapping disk"),
