@@ -95,7 +95,6 @@ class FailoverRun:
     def _kill_leaders(self) -> list[Failover]:
         for node in _MOUNTED:
             self.mounts[node] = Mounted(self.cluster.machines[node - 1].mount())
-            self.mounts[node].mark_up()
         probers = [Prober(f"p{node}", self.journal, mounted) for node, mounted in self.mounts.items()]
         for prober in probers:
             prober.start()

@@ -1,4 +1,4 @@
-"""The workers' view of a mount that may be killed and remounted, and the journal of their results."""
+"""The workers' view of a mount, and the journal of their results."""
 
 import errno
 import threading
@@ -14,8 +14,6 @@ import attrs
 _FAULT_ERRNOS: Final = frozenset(  # expected when a daemon, a mount, the quorum or free space is missing
     {errno.EIO, errno.ENOTCONN, errno.ECONNABORTED, errno.ESTALE, errno.ENOSPC, errno.EINTR, errno.ETIMEDOUT}
 )
-_REMOUNT_TIMEOUT_S: Final = 180.0
-_EXAMPLES_MAX: Final = 100
 
 
 class Indeterminate(Exception):
@@ -28,31 +26,9 @@ class Violation(Exception):
 
 @attrs.define(eq=False)
 class Mounted:
-    """A mount point, and whether the volume is currently mounted there."""
+    """A mount point."""
 
     path: Path
-    times: int = 0
-    _up: threading.Event = attrs.field(factory=threading.Event)
-
-    @property
-    def is_up(self) -> bool:
-        """Whether the mount may be used."""
-        return self._up.is_set()
-
-    def mark_down(self) -> None:
-        """Record that the mount is about to be killed."""
-        self._up.clear()
-
-    def mark_up(self) -> None:
-        """Record that the volume has been mounted."""
-        self.times += 1
-        self._up.set()
-
-    def wait(self) -> int:
-        """Wait until the mount may be used, and return how many times it has been mounted."""
-        if not self._up.wait(_REMOUNT_TIMEOUT_S):
-            raise Violation(f"{self.path} has not come back for {_REMOUNT_TIMEOUT_S:.0f} s")
-        return self.times
 
 
 @attrs.define(eq=False)
@@ -62,9 +38,8 @@ class Journal:
     done: dict[Path, list[tuple[float, float]]] = attrs.field(factory=dict)  # start and end times, by mount
     counts: Counter[str] = attrs.field(factory=Counter)
     failed: Counter[str] = attrs.field(factory=Counter)
-    examples: list[str] = attrs.field(factory=list)  # of failed operations
     violations: list[str] = attrs.field(factory=list)
-    fails: frozenset[int] = _FAULT_ERRNOS  # indeterminate on a live mount; any other errno is a violation
+    fails: frozenset[int] = _FAULT_ERRNOS  # indeterminate; any other errno is a violation
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
 
     def add_violation(self, violation: object) -> None:
@@ -79,21 +54,17 @@ class Journal:
         Raises Indeterminate if the operation failed in a way that a fault can cause, and Violation if it failed in any
         other way.
         """
-        times, began = mounted.wait(), time.monotonic()
+        began = time.monotonic()
         try:
             yield
         except OSError as error:
-            is_same_mount = mounted.is_up and mounted.times == times
-            if error.errno in refused and is_same_mount:
+            if error.errno in refused:
                 self._record_completion(kind, mounted, began)
                 raise
             name = errno.errorcode.get(error.errno or 0, str(error))
             with self._lock:
                 self.failed[f"{kind} {name}"] += 1
-                if len(self.examples) < _EXAMPLES_MAX:
-                    took = time.monotonic() - began
-                    self.examples.append(f"{time.strftime('%H:%M:%S')} {kind} after {took:.1f} s: {error}")
-            if is_same_mount and error.errno not in self.fails:
+            if error.errno not in self.fails:
                 raise Violation(f"{kind} after {time.monotonic() - began:.1f} s: {error}") from error
             raise Indeterminate from error
         self._record_completion(kind, mounted, began)

@@ -12,7 +12,6 @@ from typing import Final
 
 import attrs
 
-_ROUTER: Final = 254  # the host number of the switch itself
 _UNUSED_MAC: Final = "02:0d:57:ff:ff:ff"
 
 
@@ -39,14 +38,13 @@ class Networks:
     """A switch and the namespaces attached to it. Nodes are numbered from 1."""
 
     nodes: list[str] = attrs.field(factory=list)
-    subnet: int = 7  # the third byte of its addresses; connected switches need different ones
 
     @property
     def _prefix(self) -> str:
-        return f"dwt{os.getpid()}s{self.subnet}"
+        return f"dwt{os.getpid()}"
 
     def _address(self, number: int) -> str:
-        return f"10.213.{self.subnet}.{number}"
+        return f"10.213.7.{number}"
 
     @property
     def _hub(self) -> str:
@@ -70,18 +68,6 @@ class Networks:
         _ip("-n", name, "link", "set", "eth0", "address", _mac_address(number), "up")
         _ip("-n", name, "link", "set", "lo", "up")
         return name, self._address(number)
-
-    def route_by(self, device: str) -> None:
-        """Move a device into the switch's namespace, and route traffic for other subnets through it."""
-        _ip("link", "set", device, "netns", self._hub)
-        _ip("-n", self._hub, "link", "set", device, "up")
-        # otherwise it changes with the ports
-        _ip("-n", self._hub, "link", "set", "switch", "address", _mac_address(_ROUTER))
-        _ip("-n", self._hub, "addr", "add", f"{self._address(_ROUTER)}/24", "dev", "switch")
-        _ip("-n", self._hub, "route", "add", "default", "dev", device)
-        _ip("netns", "exec", self._hub, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
-        for name in self.nodes:
-            _ip("-n", name, "route", "add", "default", "via", self._address(_ROUTER))
 
     def cut(self, number: int) -> None:
         """Isolate a node in both directions without resetting its connections."""

@@ -16,9 +16,7 @@ from tests.mount.volume import wait_until
 @pytest.fixture
 def mounted(tmp_path: Path) -> Mounted:
     """A plain directory that stands in for a mount."""
-    mounted = Mounted(tmp_path)
-    mounted.mark_up()
-    return mounted
+    return Mounted(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +43,6 @@ def test_a_failed_write_may_leave_only_old_new_or_partial_contents(
 
 
 def test_errors_are_classified_as_results_indeterminate_or_violations(mounted: Mounted) -> None:
-    """An unexpected errno is a violation, unless the mount went down during the operation."""
     journal = Journal()
     with pytest.raises(FileNotFoundError), journal.operation("look", mounted, errno.ENOENT):
         raise FileNotFoundError(errno.ENOENT, "")
@@ -53,15 +50,8 @@ def test_errors_are_classified_as_results_indeterminate_or_violations(mounted: M
         raise OSError(errno.EIO, "")
     with pytest.raises(Violation), journal.operation("create", mounted):
         raise FileExistsError(errno.EEXIST, "")
-    with pytest.raises(Indeterminate), journal.operation("create", mounted):
-        _fail_while_going_down(mounted)
     assert journal.counts == {"look": 1}
-    assert journal.failed == {"write EIO": 1, "create EEXIST": 2}
-
-
-def _fail_while_going_down(mounted: Mounted) -> None:
-    mounted.mark_down()
-    raise FileExistsError(errno.EEXIST, "")
+    assert journal.failed == {"write EIO": 1, "create EEXIST": 1}
 
 
 def test_resumption_counts_only_operations_started_after_the_fault(mounted: Mounted) -> None:

@@ -12,8 +12,6 @@ from tests.mount.volume import wait_until
 def load(directories, names):
     """Run a ledger in each of these new partitions. No operation may fail, and every mount must show the result."""
     mounts, journal = [Mounted(directory) for directory in directories], Journal(fails=frozenset())
-    for mounted in mounts:
-        mounted.mark_up()
     ledgers = [
         Ledger(name, journal, mounts[at % len(mounts) :] + mounts[: at % len(mounts)], Random(at))
         for at, name in enumerate(names)

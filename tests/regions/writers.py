@@ -59,7 +59,6 @@ class Writer:
     written: list[Written] = attrs.field(factory=list)
     counts: Counter[str] = attrs.field(factory=Counter)
     violations: list[str] = attrs.field(factory=list)
-    last_success: float = 0.0  # monotonic time of the last acknowledged write
     _contested_blocks: Counter[str] = attrs.field(factory=Counter)  # blocks written to each file that all writers share
 
     def run(self, stop: threading.Event) -> None:
@@ -101,7 +100,6 @@ class Writer:
             os.pwrite(file, content, block_index * _BLOCK)
             os.fsync(file)
             self.written.append(Written(path, tuple(block_digests(content)), time.strftime("%T"), is_alone))
-            self.last_success = time.monotonic()
         finally:
             os.close(file)
 
