@@ -1,8 +1,16 @@
 """Degraded writes with two data regions and a witness, encrypted and under a compliance profile."""
 
 import os
+import signal
+import time
 
+import pytest
+
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from tests.cluster.simulated import health_codes, mount_on, start
+from tests.harness.time_limits import time_limit
+from tests.mount import volume
+from tests.recovery.security_settings import new_key
 from tests.system_simulation.machine.scheduler import now, sleep
 from tests.system_simulation.nodes import wait_until
 from tests.system_simulation.scripted import simulated
@@ -74,3 +82,40 @@ def test_large_writes_continue_through_successive_outages_and_none_is_lost():
     west_node.kill()
     sleep(1)  # a create that is forwarded before the loss is noticed has an unknown outcome
     _write(east, files, "d", "d")
+
+
+@pytest.mark.long
+@pytest.mark.mount
+def test_real_daemons_store_writes_of_several_segments_while_either_data_region_is_lost(sites, tmp_path):
+    east, west, witness = (sites(name, options=(new_key(tmp_path / name),)) for name in ("east", "west", "witness"))
+    west.enter(east)
+    witness.enter(east, "--witness")
+    east.request("geo level", "/", "quorum")
+    east.request("geo writes", "/", "forward")
+    allow, files = ("geo failover", "/", "on", "--degraded-writes=allow"), {}
+    volume.wait_until(lambda: "realm" in east.request(*allow, check=False), "all versions are known", 60)
+
+    def write(site, *names):
+        for name in names:
+            files[name], began = os.urandom(SEGMENT_BYTES_MAX + (1 << 20)), time.monotonic()
+            with open(os.open(site.path / name, os.O_WRONLY | os.O_CREAT), "wb") as file:
+                file.write(files[name])
+                os.fsync(file)
+            assert time.monotonic() - began < time_limit(_RESUME_S)
+        assert [name for name, data in files.items() if (site.path / name).read_bytes() != data] == []
+
+    east.mount()
+    write(east, "table")
+    west.kill()
+    write(east, "table", "a")
+    east.unmount()  # a mount would restart its daemon
+    assert east.rows()["west"].out_of_sync
+    west.serve()
+    volume.wait_until(lambda: not east.rows()["west"].out_of_sync, "the region has caught up", 90)
+    west.mount()
+    write(west)
+    os.kill(east.pid, signal.SIGSTOP)
+    try:
+        write(west, "table", "b")
+    finally:
+        east.kill()
