@@ -33,7 +33,7 @@ from dwfs.engine.replay import Replay
 from tests.harness.sizes import sampled, size
 from tests.lease_simulation.journal_hosts import Host
 from tests.lease_simulation.scenarios import mkdir
-from tests.system_simulation.machine.scheduler import current_process, sleep, spawn
+from tests.system_simulation.machine.scheduler import current_process, now, sleep, spawn
 from tests.system_simulation.scripted import simulated
 from tests.unit.fixtures.replicas import override, until
 
@@ -307,7 +307,9 @@ def test_an_unmount_in_an_outage_keeps_everything(nodes, is_locked_out):
         mount.cut()
         if is_locked_out:
             mount.call(mount.client._refuse_all, NamespaceRefusal(errno.EACCES))
+        began = now()
         assert mount.unmount() == 1
+        assert now() - began < 3 * mount.options.timeout
     assert len(host.image()) == 1
     assert host.remount(mount).tree() == {b"file": b"data"}
 

@@ -3,7 +3,6 @@
 import errno
 import os
 import subprocess
-from contextlib import suppress
 
 import pytest
 
@@ -65,10 +64,13 @@ def test_an_unresponsive_group_affects_only_its_own_partitions():
     with mount.open("/t/far/leased/buffered", os.O_WRONLY | os.O_CREAT) as buffered:
         group.pause()
         accepted = 0
-        with suppress(OSError):  # once the mount's buffers are full
+        try:
             while accepted < len(content):
                 buffered.write(content[accepted : accepted + (1 << 20)], accepted)
                 accepted += 1 << 20
+        except OSError as error:  # the mount's buffers are full
+            if error.errno != errno.EIO:
+                raise
         mount.write_file("/t/near/new", content[:300_000])
         assert (mount.read_file("/t/near/new"), mount.listdir("/t")) == (content[:300_000], ["far", "near"])
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):

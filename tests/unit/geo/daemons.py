@@ -92,6 +92,11 @@ class GeoRegion(Region):
 
         return b"".join(self.run(byte_at, offset) for offset in range(self.run(self.state.inode, number).size))
 
+    def damage(self) -> list[dict]:
+        """Return the findings of fsck, apart from missing data."""
+        findings = self.dwd("fsck")["findings"]
+        return [row for row in findings if row["severity"] != "info" and row["code"] != "missing-bytes"]
+
     def perform(self, operation):
         """Log a command, without waiting for other regions."""
         return self.run(self.metadata.perform, operation)

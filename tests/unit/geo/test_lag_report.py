@@ -44,7 +44,9 @@ from tests.unit.statemachine.geo.sites import add_region, copy_of, create_first_
 
 
 def _symptoms(region, text: str) -> list[str]:
-    return [symptom.code for symptom in region.run(lambda: list(region.geo.lag.symptoms())) if text in symptom.text]
+    """Return the code of each symptom that has this text, and the whole text of any other."""
+    symptoms = region.run(lambda: list(region.geo.lag.symptoms()))
+    return [symptom.code if text in symptom.text else symptom.text for symptom in symptoms]
 
 
 def _active_active():
@@ -61,7 +63,7 @@ def test_a_clock_that_is_far_ahead_raises_a_steady_alarm():
     east, west = _active_active()
     east.nodes[0].host.wall_offset_ns = 7200 * NS_PER_S
     assert east.make("/early")
-    wait_until(lambda: _symptoms(west, "ahead"), "the alarm is raised", 30)
+    wait_until(lambda: health.REGION_AWAY in _symptoms(west, "ahead"), "the alarm is raised", 30)
     for _ in range(50):
         sleep(0.07)
         assert _symptoms(west, "ahead") == [health.REGION_AWAY]

@@ -2,13 +2,14 @@
 
 import pytest
 
+from dwd.geo.replication.feed_client import FeedClient
 from dwd.model.errors import Unreachable
 from tests.cluster.simulated import in_background
 from tests.system_simulation.machine.network import NETWORK
 from tests.system_simulation.machine.scheduler import now, sleep
 from tests.system_simulation.nodes import wait_until
 from tests.system_simulation.scripted import simulated
-from tests.unit.geo.daemons import lose, restore_links, settle, start_regions, without_calls
+from tests.unit.geo.daemons import hang, lose, restore_links, settle, start_regions, without_calls
 
 
 @simulated
@@ -50,9 +51,10 @@ def test_a_primary_that_no_region_can_reach_acknowledges_nothing_and_is_replaced
     primary.mount.write_file("/acknowledged", bytes(5 << 20))
     with without_calls(*((other, primary) for other in others)):
         NETWORK.reset(primary.nodes[0].host)  # which ends the pending requests
-        with pytest.raises(OSError, match=r"Input/output|Read-only"):
-            primary.mount.mkdir("/never")
+        refusal = in_background(pytest.raises, OSError, primary.mount.mkdir, "/never")
+        sleep(8)
         assert not primary.holds
+        assert refusal().match("Input/output|Read-only")
         (new,) = wait_until(lambda: [other for other in others if other.holds], "another region is the primary", 30)
         new.mount.mkdir("/new")
     settle(primary, *others)
@@ -77,8 +79,8 @@ def test_a_change_undone_by_another_primary_is_not_acknowledged():
 @simulated
 def test_a_primary_with_a_lease_does_not_override_a_forced_promotion():
     primary, other, _ = start_regions("east", "west", "witness", level="quorum", fails_over=True)
-    with without_calls((primary, other)):
-        other.take_over()
-        sleep(20)
-        assert (primary.realm.epoch, primary.realm.primary) in {(1, primary.id), (2, other.id)}
+    FeedClient._log = hang  # the primary learns of the later epoch only from the replies to its lease requests
+    other.take_over()
+    sleep(20)
+    assert (primary.realm.epoch, primary.holds) == (1, True)
     assert (other.realm.epoch, other.realm.primary) == (2, other.id)

@@ -147,7 +147,7 @@ def test_a_group_with_an_older_region_uses_no_fences():
     group_version.is_recorded = lambda _: False
     primary, *_ = _regions(allow=False)
     with watching_requests(lambda *call: asked.add(type(call[2]))):
-        with pytest.raises(CommandFailed, match="upgrade"):
+        with pytest.raises(CommandFailed, match="upgrade-blocked"):
             _set(primary, "allow")
         sleep(5)
     assert asked

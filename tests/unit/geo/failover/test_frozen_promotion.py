@@ -45,6 +45,12 @@ def _split_and_lost(mode: RealmMode = RealmMode.ACTIVE_ACTIVE) -> tuple[Site, Si
     return primary, second, third
 
 
+async def _refusal(site: Site, *others: Site, force: bool = True) -> str:
+    message = await Peers(site, *others).promote(force=force)
+    assert message.startswith("refused")
+    return message
+
+
 def _realms(region: Site) -> list[tuple[int, int, int, bool]]:
     known = region_rows.realms(region.state).values()
     return [(realm.id, realm.root, realm.primary, realm.is_frozen) for realm in known if realm.root]
@@ -59,7 +65,7 @@ def _remove(lost: Site, *sites: Site) -> None:
 async def test_a_frozen_active_active_realm_is_not_taken_from_a_primary_that_may_return(*, force: bool) -> None:
     """The other realms can still be promoted, as the error says."""
     _, second, third = _split_and_lost()
-    assert "`dwd region remove --force one`" in await Peers(second, third).promote(force=force)
+    assert "`dwd region remove --force one`" in await _refusal(second, third, force=force)
     await Peers(second, third).promote("/other", force=True)
     assert [primary for _, _, primary, _ in _realms(second)] == [1, 2]
 
@@ -68,7 +74,7 @@ async def test_the_realm_is_promoted_once_all_regions_have_removed_the_primary()
     """Until then, a third region could still get the split."""
     primary, second, third = _split_and_lost()
     _remove(primary, third)
-    assert "region two has not learned that one was removed" in await Peers(third, second).promote(force=True)
+    assert "region two has not learned that one was removed" in await _refusal(third, second)
     _remove(primary, second)
     await Peers(third, second).promote(force=True)
     assert third.make(b"writable")
@@ -79,9 +85,7 @@ async def test_only_the_region_that_has_the_split_is_promoted() -> None:
     primary, second, third = _split_and_lost()
     ship(primary, third, 1)
     _remove(primary, second, third)
-    assert "region three has more changes from one: promote that region" in await Peers(second, third).promote(
-        force=True
-    )
+    assert "region three has more changes from one: promote that region" in await _refusal(second, third)
     await Peers(third, second).promote(force=True)
     assert [(primary, closed) for _, _, primary, closed in _realms(third)] == 3 * [(3, False)]
 
@@ -90,7 +94,7 @@ async def test_an_unreachable_third_region_must_be_removed() -> None:
     """It may have the split."""
     primary, second, third = _split_and_lost()
     _remove(primary, second)
-    assert "`dwd region remove --force three`" in await Peers(second).promote(force=True)
+    assert "`dwd region remove --force three`" in await _refusal(second)
     _remove(third, second)
     await Peers(second).promote(force=True)
     assert second.make(b"writable")

@@ -38,9 +38,10 @@ def _promoted():
     return regions
 
 
-def _refusal(region, *command) -> str:
+def _refusal(region, *command, code="region-refused") -> str:
     with pytest.raises(CommandFailed) as refusal:
         region.dwd(*command or ("geo mode", "/", "active-active"))
+    assert refusal.value.code == code
     return str(refusal.value)
 
 
@@ -56,7 +57,7 @@ def test_the_mode_changes_only_when_all_regions_agree():
     before = primary.realm
     lose(third)
     assert "not a directory" in _refusal(primary, "geo mode", "/file", "active-active")
-    assert f"region {third.name_in_group}: " in _refusal(primary)
+    assert f"region {third.name_in_group}: " in _refusal(primary, code="overloaded")
     primary.dwd("region pause", third.name_in_group)
     began = now()
     assert f"{third.name_in_group} is paused" in _refusal(primary)
@@ -123,7 +124,7 @@ def test_a_frozen_realm_is_not_reconfigured_and_is_promoted_only_by_force_if_its
     """The region that requested the freeze is about to take over, or the primary may have reconfigured the realm."""
     first, primary, _ = _promoted()
     _freeze_for(primary, first)
-    assert "the realm is frozen" in _refusal(primary)
+    assert "the realm is frozen" in _refusal(primary, code="overloaded")
     assert primary.realm.is_frozen
     wait_until(lambda: first.realm.is_frozen, "the freeze is replicated")
     lose(primary)
@@ -138,7 +139,7 @@ def test_a_primary_that_stays_busy_is_replaced_by_force():
     """It may stay degraded indefinitely."""
     _, other = start_regions("east", "west")
     RealmSettings.close = AsyncMock(side_effect=Overloaded("not now"))
-    assert "--force" in _refusal(other, "region promote")
+    assert "--force" in _refusal(other, "region promote", code="overloaded")
     assert "is still busy" in other.dwd("region promote", "--force")["warning"]
 
 

@@ -70,7 +70,7 @@ def test_reaching_the_primary_without_applying_its_changes_is_stale():
         sleep(BOUND_S + 0.1)
         assert _is_stale(second)
     second.run(released.set)
-    wait_until(lambda: not _is_stale(second), "the region may read", 10)
+    wait_until(lambda: not _is_stale(second), "the region may read, before its next poll", 2)
 
 
 async def test_the_first_read_waits_for_the_first_reply(autojump_clock):

@@ -71,6 +71,7 @@ def test_data_missing_on_the_primary_too_does_not_block_acknowledgment():
     with patch.object(FetchedSegment, "named_by", lambda fetched, _: StoreData(fetched.segment, all_missing)):
         assert whole.write("/f", b"X", 1)
     assert short.read("/f") == b"?X??"
+    assert not short.damage()
 
 
 @pytest.mark.long

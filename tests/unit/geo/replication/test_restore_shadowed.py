@@ -14,6 +14,7 @@ from dwd.model.ids import ROOT, LogIndex
 from dwd.model.region import GeoLevel, RealmMode, RegionAdminState
 from dwd.model.segment import NOWHERE
 from dwd.statemachine.geo.realms import shown
+from dwd.statemachine.geo.votes import ballot
 from dwd.statemachine.geo.witness_quorum import passed
 from dwd.statemachine.namespace import shadowed_extents
 from dwd.statemachine.schema import keys
@@ -32,7 +33,7 @@ from tests.harness.sizes import sampled
 from tests.system_simulation.machine.scheduler import sleep
 from tests.system_simulation.nodes import wait_until
 from tests.system_simulation.scripted import simulated
-from tests.unit.geo.daemons import lose, start_regions, without_data
+from tests.unit.geo.daemons import lose, restore_links, start_regions, without_data
 from tests.unit.geo.feed_ends import FeedEnd, supervise
 from tests.unit.geo.groups import set_admin_state
 from tests.unit.geo.replication.region_pair import Pair
@@ -112,7 +113,35 @@ def test_a_partially_resynced_region_is_not_elected():
     successor.perform(Transfer(primary.id, primary.state.index))
     sleep(40)
     assert successor.record_of(primary).partially_resynced
-    assert not successor.holds
+    assert (successor.holds, successor.run(ballot, successor.state, successor.realm, 2)) == (False, None)
+
+
+@pytest.mark.long
+@simulated
+def test_a_region_is_elected_and_acknowledges_changes_right_after_a_full_resync_that_left_data_missing():
+    primary, successor, _ = start_regions("east", "west", "witness", level="quorum", fails_over=True)
+    assert primary.make("/f")
+    assert primary.write("/f", b"old bytes")
+    lose(successor)
+    primary.begin_write("/f", b"FIRST")
+    with without_data(successor, primary):
+        successor.run(successor.geo.replication_supervisor.sync, primary.id)
+        restore_links()
+        wait_until(lambda: successor.read("/f") == b"?????ytes", "the write has arrived without its data")
+        wait_until(lambda: not successor.record_of(primary).partially_resynced, "the resync has ended")
+        lose(primary)
+    wait_until(lambda: successor.holds and successor.read("/f") == b"old bytes", "the data is restored", 60)
+    assert successor.make("/named")
+
+
+async def test_shadowed_data_is_restored_after_the_primary_dropped_a_segment(autojump_clock: MockClock) -> None:
+    regions = Regions()
+    for data in (b"FIRST", b"LATER"):
+        regions.write(2, data)
+    regions.lose_garbage_segments("no room")
+    await regions.pull_next_entry()
+    assert await regions.seen() == b"ol?????es"
+    assert await regions.lose_the_primary() == b"old bytes"
 
 
 async def test_shadowed_data_is_restored_right_after_a_full_resync(autojump_clock: MockClock) -> None:

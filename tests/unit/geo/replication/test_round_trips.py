@@ -25,17 +25,17 @@ ROUND_TRIP_S = 0.4
 def _regions(level="quorum"):
     """Start three regions with one file. The third is twice as far as the second."""
     regions = start_regions("east", "west", "south", level=level)
-    NETWORK.buffer_bytes = 16 * MIB
+    NETWORK.buffer_bytes, NETWORK.bytes_per_s = 16 * MIB, float("inf")
     NETWORK.delay_s = lambda *hosts: ROUND_TRIP_S * (1 if "south" in {host.site for host in hosts} else 0.5)
     assert regions[0].make("/file")
     sleep(3)
     return regions
 
 
-def _trips(function, *arguments) -> int:
+def _trips(function, *arguments) -> float:
     began = now()
     assert function(*arguments)
-    return round((now() - began) / ROUND_TRIP_S)
+    return round((now() - began) / ROUND_TRIP_S, 1)
 
 
 def _counting(counts: Counter):
@@ -46,7 +46,7 @@ def _counting(counts: Counter):
 def test_changes_take_one_round_trip_also_while_others_are_in_flight():
     primary, *_ = _regions()
 
-    def make(writer: int, writers: int) -> list[int]:
+    def make(writer: int, writers: int) -> list[float]:
         sleep(writer * ROUND_TRIP_S / writers)
         return [_trips(primary.make, f"/{writers}-{writer}-{number}") for number in range(3)]
 
@@ -81,8 +81,8 @@ def test_replication_recovers_from_lost_replies():
     sleep(1)
     NETWORK.reset(primary.nodes[0].host)
     restore_links()
-    assert is_acknowledged()
-    settle(primary, *others)
+    sleep(8)  # after the last backoff, and before the pending request expires
+    assert is_acknowledged(0)
     assert {other.read("/file") for other in others} == {b"lost on its way"}
     assert _trips(primary.write, "/file", b"next") == 1
 
@@ -91,10 +91,10 @@ def test_replication_recovers_from_lost_replies():
 @simulated
 def test_only_one_poll_is_pending_if_no_writer_waits_for_replication():
     """This keeps the cost of an idle link minimal."""
-    primary, *_ = _regions("local")
+    regions = _regions("local")
     with _counting(asked := Counter()):
         sleep(10 + 2 * ROUND_TRIP_S)
-    assert asked[primary.id, AskFeed] == 2
+    assert [asked[region.id, AskFeed] for region in regions] == [2, 2, 2]
 
 
 @pytest.mark.long

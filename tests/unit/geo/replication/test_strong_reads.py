@@ -79,9 +79,10 @@ def test_reads_are_linearizable(mode):
 @pytest.mark.long
 @simulated
 def test_a_change_that_only_the_primary_has_is_not_readable():
-    """This holds even if it was made during the read."""
+    """This holds even if it was made during the read, and the other regions confirm the primary."""
     primary, *_ = _strong()
-    in_background(lambda: (sleep(0.5), lose(primary), primary.begin_make("/only here")))
+    FeedClient._log = hang
+    in_background(lambda: (sleep(0.5), primary.begin_make("/only here")))
     with pytest.raises(Unreachable, match="needs every region"):
         primary.run(_read, primary, 1)
 
@@ -109,6 +110,7 @@ def test_a_manually_replaced_primary_serves_no_reads():
     new.dwd("region pause", old.name_in_group)
     assert new.make("/new")
     assert _can_read(old, new, third) == [False, True, True]
+    assert third.mount.listdir("/") == ["new"]
     old.dwd("region pause", new.name_in_group)
     restore_links()
     assert _can_read(old) == [False]

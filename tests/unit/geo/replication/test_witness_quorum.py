@@ -89,6 +89,7 @@ def test_writes_behave_as_the_table_documents(write, write_outcome, other_change
     assert bool(other.find("/named")) == continues
     assert (other.read(FAR)[:3], other.read(FAR)[6:]) == (b"old", b"!" * continues)
     assert other.read(path)[offset:][:3] == {"missing": b"???", "unchanged": b"old"}[after_failover]
+    assert not other.damage()
     restore_links()
     settle(primary, other)
     expected = {"missing": b"NEW", "unchanged": b"old"}[after_failover]
@@ -167,8 +168,9 @@ def test_a_manually_promoted_region_catches_up_from_the_witness():
     assert primary.make("/named")
     lose(primary)
     predicted = other.run(WitnessCatchup(other.metadata, other.geo.profiles, primary.id).would_reach, [witness.id])
+    before = other.record_of(primary), other.realm
     other.dwd("region promote", "--dry-run")
-    assert (other.find("/named"), other.realm.primary) == (None, primary.id)
+    assert (other.find("/named"), other.record_of(primary), other.realm) == (None, *before)
     assert "`dwd fsck` lists the files" in other.dwd("region promote")["warning"]
     assert predicted == dict(other.run(primary_change.seen, other.state))[primary.id]
     assert other.find("/named")
@@ -185,8 +187,9 @@ def test_the_old_primary_exports_a_file_whose_data_the_new_one_lacks():
     primary.perform(SetAttributes(primary.find(FAR), mode=0o600))
     _fail_over(primary, other)
     restore_links()
-    (copy,) = wait_until(lambda: list(primary.nodes[0].data.glob("unshipped/*/far")), "the file is exported")
-    assert copy.read_bytes() == b"oldNEW"
+    wait_until(lambda: primary.realm.primary == other.id and primary.realm.diverged_after is None, "it has resynced")
+    (copy,) = primary.nodes[0].data.glob("unshipped/realm-*/*")
+    assert (copy.name, copy.read_bytes()) == ("far", b"oldNEW")
 
 
 @pytest.mark.long

@@ -38,11 +38,11 @@ def test_the_table_has_a_row_for_every_level_and_failure() -> None:
     assert [row[:2] for row in table_rows()] == [(level.label, lost) for level in GeoLevel for lost in _LOST]
 
 
-def _outcome(function, *arguments) -> str:
+def _outcome(function, *arguments, stops_with=(errno.EIO,)) -> str:
     try:
         function(*arguments)
     except OSError as error:
-        return "stop" if error.errno in {errno.EIO, errno.EROFS} else str(error)
+        return "stop" if error.errno in stops_with else str(error)
     return "continue"
 
 
@@ -69,10 +69,12 @@ def test_writes_and_reads_behave_as_the_table_documents(level, lost, changes, ac
         part(primary, third)
     readers = [in_background(_outcome, region.mount.read_file, "/before") for region in left]
     assert {reader() for reader in readers} == {reads}
-    assert _outcome(left[0].mount.write_file, "/after", _DATA) == changes
+    errors = (errno.EIO,) if primary in left else (errno.EIO, errno.EROFS)
+    assert _outcome(left[0].mount.write_file, "/after", _DATA, stops_with=errors) == changes
     restore_links()
     settle(*regions)
     assert third.mount.read_file("/before") == _DATA
+    assert acknowledged == "kept" or primary not in left
     assert changes == "stop" or third.mount.read_file("/after") == _DATA
 
 

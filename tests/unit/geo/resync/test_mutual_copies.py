@@ -13,9 +13,10 @@ from trio.testing import MockClock
 
 from dwd.geo.resync.client import ResyncClient
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import InodeNumber
+from dwd.model.ids import ROOT, InodeNumber
 from dwd.model.region import RealmMode
 from dwd.statemachine.geo import merge, primary_change, realms
+from dwd.statemachine.namespace.queries import list_directory
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.commands import MakeNode
 from dwd.statemachine.schema.region_commands import DeferCopy, PutRealm, ScheduleCopy
@@ -45,6 +46,15 @@ async def _primaries() -> tuple[tuple[Site, ...], list[InodeNumber]]:
     for origin, target in permutations(sites, 2):
         await FeedEnd(target, FeedEnd(origin)).pull(1)
     return sites, directories
+
+
+def _listings(state, directory=ROOT) -> list:
+    """Return the name and the replicated attributes of everything below a directory."""
+    found = []
+    for entry in sorted(list_directory(state, directory, 0, 10_000)[0], key=lambda entry: entry.name):
+        found.append((entry.name, replace(entry.inode, changed=0, content=0)))
+        found += _listings(state, entry.inode.number) if entry.inode.is_directory else []
+    return found
 
 
 def _make_files(site: Site, directories: list[InodeNumber]) -> None:
@@ -99,6 +109,8 @@ def test_all_mutual_copies_complete(pairs):
     for region in regions:
         assert all(region.read(path) == path[-4:].encode() for path in written)
         assert is_clean(region)
+    first, *others = (region.run(_listings, region.state) for region in regions)
+    assert (others, len(first)) == ([first, first], len(written) + len(regions))
 
 
 async def test_skipped_changes_are_not_acknowledged(autojump_clock: MockClock) -> None:

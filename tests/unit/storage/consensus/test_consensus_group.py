@@ -18,7 +18,7 @@ from dwd.storage.consensus.replicas import TICK_S
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from tests.harness.sizes import sampled
 from tests.system_simulation.faults import isolated
-from tests.system_simulation.machine.scheduler import current_process, sleep
+from tests.system_simulation.machine.scheduler import current_process, now, sleep
 from tests.system_simulation.scripted import simulated
 from tests.unit.fixtures.lone_hooks import proceed
 from tests.unit.fixtures.replicas import Cluster, override, until
@@ -129,8 +129,10 @@ def test_an_isolated_follower_delays_commits_until_its_lease_expires_and_then_fa
         until(lambda: outcomes or (third.call(reads.may_serve) and False), 5)  # it keeps reading
         assert not third.call(reads.may_serve)
         third.call(reads.when_fresh, lambda: results.append(True), lambda: results.append(False))
+        began = now()
         with pytest.raises(Unreachable):
             third.call(reads.barrier)
+        assert now() - began < 5
         assert third.call(lambda: reads.silence_s) > 0.2
         assert results == []
     until(lambda: results == [True] and third.call(lambda: reads.silence_s) < 0.2)
@@ -229,6 +231,7 @@ def test_a_follower_whose_store_is_behind_applies_backpressure():
     assert slow.consensus.is_behind
     applied = slow.consensus.applied
     cluster.write(200)
+    sleep(1)  # a follower that the commits do not need may get them late
     assert slow.consensus.applied == applied
     slow.state.store.delete(b"large")
     slow.consensus._store.mark_applied(applied)
@@ -269,7 +272,7 @@ def test_a_follower_acks_after_its_sync_but_a_leader_sends_entries_before_its_sy
             if isinstance(message, AppendReply | VoteReply):
                 are_synced.append(consensus._wal.synced_sequence == consensus._wal.appended_sequence)
             elif isinstance(message, Append):
-                sent.append((message, consensus._node.log.written, consensus.applied))
+                sent.append((message, consensus._wal.synced_sequence, consensus.applied))
         send(outbox, messages)
 
     calls.send = record
@@ -277,10 +280,10 @@ def test_a_follower_acks_after_its_sync_but_a_leader_sends_entries_before_its_sy
     assert set(are_synced) == {True}
     sleep(0.5)
     sent.clear()
-    index = leader.consensus.applied + 1
+    index, before = leader.consensus.applied + 1, leader.consensus._wal.synced_sequence
     leader.call(leader.consensus.propose, [Command(1, SetAttributes(ROOT))], [2])
     until(lambda: follower.consensus.applied >= index)
-    assert next(written for message, written, _ in sent if message.entries) < index
+    assert next(synced for message, synced, _ in sent if message.entries) == before
     assert next(applied for message, _, applied in sent if message.commit >= index) < index
 
 
