@@ -48,17 +48,18 @@ REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {
 def can_notice(plan: Plan, name: str) -> bool:
     """Return whether a plan has the deployment and a fault that the bug needs. Its targets and timing remain random."""
 
-    def has(*kinds: str, seconds: float = 0.0) -> bool:
-        return any(step.kind in kinds and step.seconds >= seconds for step in plan.steps)
+    def has(*kinds: str, seconds: float = 0.0, after: float = 0.0) -> bool:
+        return any(step.kind in kinds and step.seconds >= seconds and step.at >= after for step in plan.steps)
 
     is_cluster, is_busy = plan.topology == "three", len(plan.mounts) > 2
+    is_striped = is_cluster and plan.protection == "4+2"  # over all bricks
     has_only_clients = all("client-only" in options for options in plan.mounts)
-    is_isolated = plan.is_serial and len(plan.steps) < 3  # other steps could excuse the failed call
+    is_isolated = plan.is_serial and len(plan.steps) < 3  # other steps could excuse a failure or repair the damage
     return {
         "5856b1d9": is_cluster and is_isolated and has_only_clients and has("pause group", seconds=35),
         "061c1759": plan.region_sizes == (3, 3, 1) and is_isolated and is_busy and has("pause", seconds=35),
-        "ef501d93": is_cluster and is_busy and has("lost disk"),
-        "f3990373": is_cluster and plan.protection == "4+2" and has("damaged shards"),
+        "ef501d93": is_striped and is_busy and is_isolated and has("lost disk", after=20),
+        "f3990373": is_striped and has("damaged shards"),
         "f9ceb298": plan.is_serial and has("flapping disk"),
         "4b800683": plan.region_sizes == (1, 1, 1) and is_busy and has("isolate region", seconds=28),
         "7a7b5637": plan.region_sizes == (1, 1, 1) and is_busy and not plan.is_serial and has("kill", "kill region"),
