@@ -4,9 +4,11 @@ Exit status: 0 no violation, 1 a violation, 2 bad usage, 3 not supported on this
 """
 
 import json
+import os
 import statistics
 import sys
 import time
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -26,11 +28,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--failover", type=int, metavar="N", help="kill the leader of real nodes N times instead")
     options = parser.parse_args(arguments)
     if not options.failover:
-        return simulate("five", options)
+        return simulate("five", options, _own_keys)
     if not can_make_networks():
         _log("network namespaces are needed, and root for them", options.json)
         return 3
     return _run_failover(options.failover, as_json=options.json)
+
+
+def _own_keys(reached: Counter[str]) -> dict:
+    unmeasured = {"examples": [], "silence_s": {}, "resumed_s": [], "replicas": {}}
+    unmeasured |= dict.fromkeys(("registers", "undecided", "uncertain"), 0)  # the seeds' programs use no registers
+    failed = {"all": reached["failed operations"]} if reached["failed operations"] else {}
+    return {"load": " ".join(f"{load:.1f}" for load in os.getloadavg()), "failed": failed, **unmeasured}
 
 
 def _log(line: str, as_json: bool) -> None:
