@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from itertools import product
 
 from tests.cluster.networks import Networks
-from tests.regions.wan_link import HOST_AT, WanLink
+from tests.regions.wan_link import WanLink
 
 _DELAY_S, _LOSS = 0.02, 0.01  # in each direction
 
@@ -17,7 +17,7 @@ class Network:
         self._switch = Networks()
         self._switch.begin()
         self.ports = {number: self._switch.add() for number in range(1, size + 1)}  # namespace and address
-        self._slow_link = WanLink(_DELAY_S, _LOSS, receiver_at=HOST_AT)
+        self._slow_link = WanLink(_DELAY_S, _LOSS)
         self._devices = {number: self._slow_link.add_device(number) for number in self.ports}
         for number, device in self._devices.items():
             subprocess.run(["ip", "link", "set", device, "netns", self.ports[number][0], "up"], check=True)

@@ -33,7 +33,6 @@ class WanLink:
     delay_s: float
     loss: float
     cut: frozenset[tuple[int, int]] = frozenset()  # (sender, receiver) pairs whose packets are dropped
-    receiver_at: int = HOST_AT
     _devices: dict[int, int] = attrs.field(factory=dict)
     _in_flight: deque[tuple[float, int, bytes]] = attrs.field(factory=deque)
 
@@ -58,7 +57,7 @@ class WanLink:
                 os.write(*self._in_flight.popleft()[1:])
 
     def _enqueue(self, sender: int, packet: bytes) -> None:
-        receiver = packet[self.receiver_at]
+        receiver = packet[HOST_AT]
         if packet[0] >> 4 != 4 or receiver not in self._devices or (sender, receiver) in self.cut:
             return
         if random.random() < self.loss or len(self._in_flight) >= _IN_FLIGHT_MAX:
