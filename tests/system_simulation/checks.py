@@ -1,5 +1,6 @@
 """What must hold once the faults have ended. Shards are counted on the disks, since a daemon's count can be wrong."""
 
+import re
 from collections import Counter, defaultdict
 from functools import partial
 from pathlib import Path
@@ -167,6 +168,8 @@ def check_convergence(workload: Workload, mounts: list[Mount]) -> None:
         unlisted = set() if report["more"] else copies - {row["kept"]["path"] for row in report["conflicts"]}
         HISTORY.require(not unlisted, "regions converge", f"{mount.region} does not list {sorted(unlisted)}")
         HISTORY.require(not report["lost_updates"], "regions converge", f"{mount.region} counts lost updates")
+    repairs = [line for _, line in HISTORY.lines if re.search(r"compared with region \d+: [1-9]", line)]
+    HISTORY.require(not repairs, "regions converge", f"the regions have found differences: {repairs[:3]}")
     for data in workload.shared:
         HISTORY.require(data in trees[0].values(), "acknowledged data is readable", f"no file has {describe(data)}")
     HISTORY.reached["conflict copies"] += len(copies)

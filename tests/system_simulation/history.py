@@ -23,6 +23,8 @@ class History(logging.Handler):
 
     def handle(self, record: logging.LogRecord) -> bool:
         self.note(record.getMessage(), is_detail=record.levelno < logging.WARNING)
+        if record.exc_info and record.levelno >= logging.ERROR:
+            self.record_violation("no crash", f"{current_process().name} has logged {self.format(record)}")
         return True
 
     def fail(self, rule: str, text: str) -> NoReturn:

@@ -67,12 +67,12 @@ class Observation:
         if data in possible:
             return ""
         may_be_mixed = may_be_stale or self.is_changing or len(versions) > self.known
-        if data is not None and may_be_mixed and _is_mixture(data, [content or b"" for content in possible]):
+        if data is not None and may_be_mixed and _has_blocks_of(data, [content or b"" for content in possible]):
             return ""
         return f"{self.file.path} is {describe(data)}, but should be {' or '.join(map(describe, possible))}"
 
 
-def _is_mixture(data: bytes, contents: list[bytes]) -> bool:
+def _has_blocks_of(data: bytes, contents: list[bytes]) -> bool:
     """Return whether each block comes from one of the contents, and none is missing that all of them have."""
     blocks = ((start, data[start : start + _BLOCK_BYTES]) for start in range(0, len(data), _BLOCK_BYTES))
     return len(data) >= min(map(len, contents)) and all(

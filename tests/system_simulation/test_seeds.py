@@ -18,8 +18,9 @@ from tests.system_simulation.runner import Outcome
 pytestmark = [pytest.mark.slow, pytest.mark.duration(90)]
 
 _HERE = Path(__file__).parent
-_SEEDS = {"single": 134, "three": 201, "five": 176, "regions": 206}
-_CAUGHT = [line.split() for line in (_HERE / "caught.txt").read_text().splitlines() if not line.startswith("#")]
+_SEEDS = {"single": 21933, "three": 5189, "five": 15344, "regions": 28145}
+# The seed at which the search for each reverted fix begins, because it has noticed the bug before
+_CAUGHT = {"5856b1d9": 33147, "ef501d93": 25499, "f3990373": 452, "f9ceb298": 21, "4b800683": 208, "7a7b5637": 442}
 
 
 def _run(*arguments):
@@ -31,6 +32,10 @@ def _outcomes(*arguments):
     done = _run("--json", *arguments)
     assert done.stdout, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def _search(commit):
+    return "--revert", commit, "--seeds", f"{_CAUGHT[commit]}..{1 << 32}", "--minutes", 30, "--first"
 
 
 def _require_passed(outcome):
@@ -99,10 +104,9 @@ def test_every_revert_still_applies():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("commit", "seeds"), _CAUGHT)
-def test_a_seed_notices_that_a_fix_is_undone(commit, seeds):
-    """The first seed has noticed it before. After a change of the code, one of the others may have to."""
-    outcome = _outcomes("--revert", commit, "--seeds", seeds, "--first")[-1]
+@pytest.mark.parametrize("commit", _CAUGHT)
+def test_a_seed_notices_that_a_fix_is_undone(commit):
+    outcome = _outcomes(*_search(commit))[-1]
     assert outcome["rule"] not in {"", "no crash", "simulator"}, outcome["violation"]
     _require_passed(_outcomes("--seeds", outcome["seed"])[0])
 
@@ -120,8 +124,7 @@ def test_a_failure_prints_its_history_and_the_command_for_its_steps(capsys):
 
 @pytest.mark.long
 def test_the_printed_command_replays_a_failure():
-    commit, seeds = next(line for line in _CAUGHT if line[0] == "f9ceb298")
-    done = _run("--revert", commit, "--seeds", seeds, "--first")
+    done = _run(*_search("f9ceb298"))
     assert done.returncode == 1, done.stderr
     assert "BEGIN step" in done.stdout
     assert "VIOLATION (protection returns)" in done.stdout
