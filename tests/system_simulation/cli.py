@@ -18,7 +18,7 @@ from tests.system_simulation.plan import KINDS, TOPOLOGIES, Plan, choose
 from tests.system_simulation.reduction import reduce
 from tests.system_simulation.reverts import REVERTS, can_notice, revert
 
-_clock = time.monotonic  # the real one
+_clock, _random_bytes = time.monotonic, os.urandom  # the real ones, which the simulated machine replaces
 _STORY_LINES = 150
 _MISSES_MAX = 20_000  # seeds, after which a selection counts as impossible
 
@@ -87,7 +87,7 @@ def _is_selected(plan: Plan, options: argparse.Namespace) -> bool:
 
 def _plans(options: argparse.Namespace, refuse: Callable[[str], NoReturn]) -> Iterator[Plan]:
     deadline, misses, has_matched = _clock() + 60 * (options.minutes or float("inf")), 0, False
-    for plan in map(choose, itertools.chain(*options.seeds or [itertools.count(int.from_bytes(os.urandom(4)))])):
+    for plan in map(choose, itertools.chain(*options.seeds or [itertools.count(int.from_bytes(_random_bytes(4)))])):
         if ((has_matched or misses) and _clock() > deadline) or (misses > _MISSES_MAX and not has_matched):
             break
         if options.revert and not can_notice(plan, options.revert):

@@ -98,6 +98,13 @@ def test_bad_options_are_refused_with_their_cause(words, cause, capsys):
     assert cause in capsys.readouterr().err
 
 
+def test_new_seeds_do_not_come_from_the_simulated_randomness(monkeypatch, capsys):
+    monkeypatch.setattr("os.urandom", bytes)
+    for _ in range(2):
+        cli.main(["--minutes", "1", "--plan", "--json"])
+    assert len({json.loads(line)["seed"] for line in capsys.readouterr().out.splitlines()}) == 2
+
+
 def test_every_revert_still_applies():
     for module, fixed, _ in (edit for edits in REVERTS.values() for edit in edits):
         assert Path(importlib.util.find_spec(module).origin).read_text(encoding="utf-8").count(fixed) == 1, module
