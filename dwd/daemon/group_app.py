@@ -42,12 +42,13 @@ def main() -> int:
     ignore_hangups()
     keep_freed_memory()
     systemd.raise_open_file_limit()
+    status = 0
     try:
         trio.run(_serve)
-    except* DwError as failures:
+    except* DwError as failures:  # before Python 3.11.4, sys.exit() here would raise an exception group
         _log.error("%s", failure := first_error(failures))
-        sys.exit(REFUSED_STATUS if isinstance(failure, VolumeMismatch) else 1)
-    return 0
+        status = REFUSED_STATUS if isinstance(failure, VolumeMismatch) else 1
+    return status
 
 
 async def _messages() -> AsyncIterator[bytes]:

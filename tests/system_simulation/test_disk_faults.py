@@ -1,10 +1,11 @@
 """Faults of disks and copies that seeds have found."""
 
+import os
 import shutil
 
 from dwd.model.units import MIB
 from tests.system_simulation.deployment import start_region
-from tests.system_simulation.machine.scheduler import sleep
+from tests.system_simulation.machine.scheduler import sleep, spawn
 from tests.system_simulation.mounts import Mount
 from tests.system_simulation.nodes import Region, wait_until
 from tests.system_simulation.scripted import simulated
@@ -70,3 +71,18 @@ def test_groups_start_from_a_copy_in_which_links_became_directories():
     node.start()
     wait_until((node.data / "groups/1/mount.sock").exists, "the group serves", 30)
     assert (node.data / "groups/1/cluster").is_symlink()
+
+
+@simulated
+def test_a_group_whose_log_fails_exits_without_a_traceback():
+    region = start_region(Region("east"), 1)
+    mount = Mount("mount", region, node := region.nodes[0]).mount()
+    mount.mkdir("/work")
+    region.dwd("partition enable", "/work")
+    mount.mkdir("/work/a")
+    region.dwd("partition split", "/work/a")
+    file, group = mount.open("/work/a/file", os.O_WRONLY | os.O_CREAT), node.processes[1]
+    file.write(b"data")
+    node.data_disk.is_failing = True
+    spawn(file.fsync)
+    assert group.wait(10) == 1
