@@ -427,6 +427,8 @@ class LeaseManager:
         try:
             await self._client.of_group(group_of_index(returning.ids[0])).mutate(returning)
         except DwError as error:
-            log.warning("%d leases could not be returned: %s", len(returning.ids), error)
-            return isinstance(error, Unreachable)
+            is_retried = isinstance(error, Unreachable)  # twice a second, and the client has logged the outage
+            level = logging.DEBUG if is_retried else logging.WARNING
+            log.log(level, "%d leases could not be returned: %s", len(returning.ids), error)
+            return is_retried
         return False

@@ -187,7 +187,9 @@ class Fault:
             self._pause([mount.process])
 
     def remount(self) -> None:
-        mount = self._claim(self._deployment.mounts)
+        self._remount(self._claim(self._deployment.mounts))
+
+    def _remount(self, mount: Mount) -> None:
         with self._during(mount, lambda other: other is mount):
             mount.unmount()
             mount.try_to_mount()
@@ -374,6 +376,10 @@ class Fault:
             replacement = region.new_node([GIB] * len(node.disks), node.data_disk.sync_s)
             wait_until(lambda: region.join(replacement) or True, "a new node has joined")
             wait_until(lambda: region.dwd("node remove", node.name, "--force"), f"{node} is removed", 300)
+        for mount in [mount for mount in self._deployment.mounts if mount.node is None and node in mount.servers]:
+            if sum(server in region.nodes for server in mount.servers) < 2:  # it uses only the nodes that it lists
+                mount.servers = list(region.nodes)
+                self._remount(self._claim([mount]))
 
     def old_copy(self) -> None:
         """Put a node back to a copy of its data directory, in a cluster perhaps with its bricks."""

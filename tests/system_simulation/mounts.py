@@ -54,9 +54,7 @@ class Mount:
         self.host = new_host(name, region.name) if node is None else node.host
         self.disk = Disk(ROOT / name, GIB, 0.001)
         self.options = parse_options(("noautostart", f"journal_dir={self.disk.path}/journal", *options), is_root=True)
-        servers = tuple(parse_address(node.address) for node in region.nodes)
-        remote = RemoteOptions(servers, token) if node is None else None
-        self._volume = VolumeOptions(self.disk.path if node is None else node.data, remote=remote)
+        self.servers, self._token = list(region.nodes), token  # for a client-only mount, when it starts
         self.root = ""  # the directory that it shows; calls take paths of the whole volume
         self.uid = 0  # of the programs that a seed runs on it
         self.process: Process | None = None
@@ -69,6 +67,13 @@ class Mount:
     @property
     def is_mounted(self) -> bool:
         return self.process in SESSIONS and self.process.is_running
+
+    @property
+    def _volume(self) -> VolumeOptions:
+        if self.node is not None:
+            return VolumeOptions(self.node.data)
+        addresses = tuple(parse_address(node.address) for node in self.servers)
+        return VolumeOptions(self.disk.path, remote=RemoteOptions(addresses, self._token))
 
     def _main(self) -> int:
         term = Term(_Supervisor(), device=f"{self.name}-{current_process().pid}")
