@@ -96,7 +96,7 @@ ALL: Final = (
     ),
     Mutation(
         "a revoked lease is not returned after an outage", _REGRESSION, (
-            Edit(_LEASING, "return isinstance(error, Unreachable)", "return False"),
+            Edit(_LEASING, "return is_retried", "return False"),
             Edit(_RECALLING, "sorted(table.recalled | table.revoked.keys())", "sorted(table.recalled)"),
         ),
     ),
