@@ -14,6 +14,7 @@ from dwd.codec.buffer_pool import Buffer
 from dwd.model.errors import DwError
 from dwd.model.ids import BrickId, LogIndex, NodeId, SegmentId, ShardIndex, Term
 from dwd.model.region import RegionId
+from dwd.model.segment import Segment
 from dwd.raft.types import Manifest, Message
 from dwd.statemachine.schema.store import Store
 from dwd.wire.peer_messages import PeerReply, PeerRequest
@@ -43,6 +44,41 @@ class ShardFiles(ABC):
     @abstractmethod
     def shards_directory(self) -> str:
         """The directory to which the names of dwd.codec.stored_names are relative."""
+
+
+@attrs.frozen
+class DiskTraffic:
+    """The bytes that have been read and written since an arbitrary time."""
+
+    bytes: int
+    device: int  # 0 if the device has no counters, and only this brick's transfers by its daemon are counted
+
+
+class OnDisk(ABC):
+    """A brick that is a directory on some node. All methods block, and raise BrickFault."""
+
+    @abstractmethod
+    def list_shards_from(self, directory: int) -> Iterator[tuple[SegmentId, ShardIndex]]:
+        """Yield the shards by directory, which is the low byte of the segment id, beginning with the given one."""
+
+    @abstractmethod
+    def remove_shards(self, shards: Sequence[tuple[SegmentId, ShardIndex]]) -> None:
+        """Delete up to 64 shards. A missing shard is not an error."""
+
+    @abstractmethod
+    def traffic(self) -> DiskTraffic | None:
+        """Return the disk's traffic, or None if its node runs a release that does not report it."""
+
+
+class RebuildTarget(ABC):
+    """A brick whose node can fetch and decode a shard by itself."""
+
+    @abstractmethod
+    def prepare_shard(self, segment: Segment, index: ShardIndex, sources: Sequence[ShardIndex]) -> bool:
+        """Have the node build a shard in memory, and return whether it did. Blocks. Raises BrickFault.
+
+        `sources` has k other shards, or only the shard itself. `write_shard` with an empty image stores the result.
+        """
 
 
 class Brick(Protocol):

@@ -55,7 +55,7 @@ from dwd.operations.upgrade.core import journal
 from dwd.raft import record as raft_record
 from dwd.raft import types as raft_types
 from dwd.security.audit.core import blocks as audit_blocks
-from dwd.statemachine.schema import commands, keys, outcomes, partition_table, retention_rows
+from dwd.statemachine.schema import brick_index, commands, keys, outcomes, partition_table, retention_rows
 from dwd.statemachine.schema.lock_table import LockVerdict
 from dwd.statemachine.schema.records import HoldRecord
 from dwd.storage.metastore import database_file, snapshot_files, sqlite_file
@@ -96,6 +96,8 @@ UNLABELED_ROWS: Final[dict[str, tuple[StructClass, ...]]] = {
 }
 # The tables whose keys are built outside the module of keys.
 _OTHER_ROWS: Final[dict[str, tuple[StructClass, ...]]] = {
+    "8": (brick_index.HoldingRecord, brick_index.BitmapRecord),
+    "9": (brick_index.BitmapRecord,),
     "e": (
         partition_table.GroupRecord,
         partition_table.PartitionRecord,

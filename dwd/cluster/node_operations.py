@@ -22,7 +22,7 @@ from dwd.model.errors import BrickInUse, NothingToDo, NotLeader, NotSafe, Overlo
 from dwd.model.ids import BrickId, NodeId
 from dwd.model.topology import BrickAdminState
 from dwd.model.units import NS_PER_S
-from dwd.placement.balance import Shortfall, drain_shortfall
+from dwd.placement.balance import Shortfall
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.placement.rendezvous import Candidate
 from dwd.statemachine.schema.commands import PutBrick, PutNode
@@ -36,9 +36,11 @@ from dwd.storage.maintenance.loss_impact import (
     BadShards,
     ImpactSummary,
     ShardUsage,
+    affected_by,
     expose,
     held_on,
     loss_classifier,
+    shortfall_of,
 )
 from dwd.storage.maintenance.other_groups import OtherGroups
 from dwd.storage.metadata.cas_retry import change_record, put
@@ -76,7 +78,7 @@ class NodeOperations:
     metadata: Metadata
     bricks: Bricks
     snapshots: ReadViews
-    bad_shards: Callable[[], BadShards]
+    bad_shards: Callable[[], Awaitable[BadShards]]
     membership: Membership
     wake_rebalancer: Callable[[], None]
     redial: Callable[[NodeId], Awaitable[None]]
@@ -186,7 +188,7 @@ class NodeOperations:
     async def shortfall(self, numbers: Collection[BrickId]) -> Shortfall | None:
         """Return why this group's shards cannot be moved off these bricks, or None if they can."""
         known = self._targets()
-        return await self.snapshots.request(lambda state, _: drain_shortfall(state.segments(b"S"), numbers, known))
+        return await self.snapshots.request(lambda state, _: shortfall_of(state, numbers, known))
 
     async def undrain(self, name: str) -> NodeReport:
         """Return a draining node to service. Raises UnknownNode, NothingToDo."""
@@ -300,12 +302,15 @@ class NodeOperations:
         """Return what this group has on these bricks, and the impact of losing them on top of the current failures."""
         await confirm(self.bricks, but=numbers)
         gone = {*numbers, *self._absent()}
-        bad = self.bad_shards()
+        bad = await self.bad_shards()
 
         def count(state: State, heartbeat: QueryProgressCallback) -> LossCost:
             usages = [held for brick, held in held_on(state, heartbeat).items() if brick in numbers]
             held = ShardUsage(sum(usage.shards for usage in usages), sum(usage.bytes for usage in usages))
-            return LossCost(held, expose(state, loss_classifier(gone, bad), EXAMPLES, heartbeat))
+            return LossCost(
+                held,
+                expose(state, loss_classifier(gone, bad), EXAMPLES, heartbeat, among=affected_by(state, gone, bad)),
+            )
 
         return await self.snapshots.request(count)
 

@@ -39,6 +39,7 @@ from dwd.storage.bricks.io.remote_brick import BrickConnectionPool, RemoteBrick,
 from dwd.storage.maintenance.damage_reports import Shard
 from dwd.storage.metadata.forwarding import PeerForwarder, log_forwarded
 from dwd.storage.metadata.routing import Router
+from dwd.storage.segments.prepared_shards import PreparedShards
 from dwd.system.host.data_dir import PEER_SOCKET, group_directory
 from dwd.system.net.free_port import free_address, own_name
 from dwd.system.net.group_sockets import DATA_GROUP, GROUP_SOCKETS, connect_local, send_connection
@@ -275,6 +276,7 @@ class PeerStack:
                 end_batch=consensus.pump,
                 release_orphans=self._release_orphans,
                 found_damaged=self._found_damaged,
+                sweep=local.sweep,
                 snapshot_chunk=consensus.snapshots.chunk,
                 state_hash=lambda end: consensus.hashes.answer(end, consensus.applied),
                 on_state_verdict=consensus.hashes.record_verdict,
@@ -286,7 +288,13 @@ class PeerStack:
                 prepare_version=local.prepare_version,
                 metadata_free=local.metadata_free,
             ),
-            bricks=BrickServer(self._volume, local.find_brick, local.tracing, self._tickets.ticket_key),
+            bricks=BrickServer(
+                self._volume,
+                local.find_brick,
+                local.tracing,
+                self._tickets.ticket_key,
+                PreparedShards(self._volume, local.find_source),
+            ),
             version=lambda: local.state.version,
             mounts=local.mount_server,
             renew=self._renew_expired,

@@ -18,7 +18,7 @@ from dwd.storage.files.reaper import Reaper
 from dwd.storage.maintenance.damage_reports import DamageReports
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.tracing import Tracing
-from dwd.wire.peer_messages import JoinAccepted, JoinRequest
+from dwd.wire.peer_messages import FoundStrays, JoinAccepted, JoinRequest, SweepBrick
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 
@@ -31,6 +31,8 @@ class LocalServices:
     reaper: Reaper
     orphans: OrphanTracker
     damage: DamageReports
+    sweep: Callable[[SweepBrick | FoundStrays], None]
+    find_source: Callable[[BrickId], Brick | None]  # of any node; any thread may call it
     find_brick: Callable[[BrickId], Brick | None]  # local bricks only
     shard_directories: Callable[[], dict[BrickId, bytes]]  # likewise; any thread may call it
     join: Callable[[JoinRequest], Awaitable[JoinAccepted]]

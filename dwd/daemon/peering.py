@@ -32,7 +32,7 @@ from dwd.wire.group_messages import GroupSettings
 from dwd.wire.health import HealthCode, Symptom
 from dwd.wire.messages import DataCertificate
 from dwd.wire.metric import Reading
-from dwd.wire.peer_messages import FoundDamaged, Purpose, ReleaseOrphans
+from dwd.wire.peer_messages import FoundDamaged, FoundStrays, Purpose, ReleaseOrphans, SweepBrick
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 from dwd.wire.remote_mount import Enrolled
 
@@ -257,6 +257,10 @@ class Peering:
     async def report_damage(self, shards: Sequence[tuple[SegmentId, ShardIndex]]) -> None:
         """Report unreadable shards to the leader. Raises DwError."""
         await self.others.request(self._leader(), FoundDamaged(tuple(shards)), _NOTIFY_TIMEOUT_S)
+
+    async def send_for_sweep(self, node: NodeId, request: SweepBrick | FoundStrays) -> None:
+        """Send a request to a node, or to the leader if that is 0. Raises DwError."""
+        await self.others.request(node or self._leader(), request, _NOTIFY_TIMEOUT_S)
 
     async def request(self, command: str, arguments: bytes) -> bytes:
         """Forward an admin command to the leader and return the encoded report.

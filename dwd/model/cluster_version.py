@@ -45,6 +45,7 @@ TERM_MARKS: Final = 8  # each leader logs a random id, by which old copies of a 
 LOCAL_JOURNALS: Final = 8  # MarkJournal, MarkedBatch, ClaimJournal and GetJournalKey
 DATA_CERTIFICATES: Final = 8  # GetDataCertificate
 MAPPED_READS: Final = 8  # MapReads, MapNeighbors, ReportReads and AskTicketKey
+BRICK_INDEX: Final = 8  # the index from bricks to segments, and repair, scrub and sweep on each node
 NEWEST: Final = 8
 
 # What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.

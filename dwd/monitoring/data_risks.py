@@ -25,7 +25,7 @@ _LEADER_CODES: Final = frozenset(
     code.name
     for code in (
         *(health.SCAN_INCOMPLETE, health.SEGMENTS_LOST, health.ZERO_MARGIN, health.DEGRADED, health.DAMAGED),
-        *(health.AT_FALLBACK, health.DATA_ON_ONE_NODE, health.SINGLE_COPY, health.GROUP_DEGRADED),
+        *(health.AT_FALLBACK, health.DATA_ON_ONE_NODE, health.SINGLE_COPY, health.GROUP_DEGRADED, health.REPAIR_LATE),
         *(health.REGION_AWAY, health.REGION_REMOVED, health.REGION_LAGS, health.REGION_OUT_OF_SYNC),
         *(health.REGION_DIFFERS, health.REGION_FORKED, health.NODE_CLONED, health.UNKNOWN_SHARDS),
     )

@@ -32,6 +32,8 @@ def every_symptom(
     if status_service.consensus.leads:
         if problem := status_service.healer.scan_problem():
             yield Symptom(health.SCAN_INCOMPLETE, "segments", problem)
+        if problem := status_service.healer.deadline_problem():
+            yield Symptom(health.REPAIR_LATE, "segments", problem)
         yield from scrub_symptoms(scrubber.status())
         yield from (Symptom(health.ROTATION_WAITS, "authority", text) for text in authority.problems())
     yield from regions.symptoms()

@@ -30,6 +30,7 @@ from dwd.monitoring.symptoms import (
 from dwd.placement.mirrors import MirrorCount
 from dwd.placement.redundancy import domains_within, failures_tolerated
 from dwd.ports import DurableStore
+from dwd.statemachine.cluster.holdings import holdings_of, is_indexed
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.records import BrickRecord, NodeRecord
@@ -347,7 +348,8 @@ class StatusService:
 
     def segment_counts(self) -> SegmentsStatus:
         """Return the number and size of this group's segments."""
-        live, dead = self._rows_of(b"S"), self._rows_of(b"G")
+        state, dead = self.metadata.state, self._rows_of(b"G")
+        live = holdings_of(state).total.segments if is_indexed(state) else self._rows_of(b"S")
         return SegmentsStatus(live=live, dead=dead, bytes=self.metadata.state.volume.stored_bytes)
 
     def _rows_of(self, letter: bytes) -> int:
@@ -362,7 +364,7 @@ class StatusService:
             replay=max(log.last - log.applied, int(bool(log.recovering))),
             bricks=sum(brick not in self.segments.bricks for brick in self.segments.brick_set.watched()),
             repairs=int(self.consensus.leads and self.healer.has_pending_work()),
-            sweeps=self.garbage.pending_sweeps(),
+            sweeps=self.garbage.sweeper.pending(),
         )
 
     def statistics(self, component: str) -> StatisticsReport:
@@ -381,7 +383,7 @@ class StatusService:
             "orphans.waiting": len(self.orphans),
             "orphans.reaped": self.reaper.reaped,
             "garbage.segments_removed": self.garbage.segments_removed,
-            "garbage.strays_removed": self.garbage.unreferenced_removed,
+            "garbage.strays_removed": self.garbage.sweeper.strays.removed,
             "process.tasks": trio.lowlevel.current_statistics().tasks_living,
             "repacker.segments_written": self.compactor.segments_written,
             "repacker.bytes_moved": self.compactor.bytes_moved,

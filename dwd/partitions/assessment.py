@@ -253,8 +253,8 @@ class AllOtherGroups(OtherGroups):
 
     def _impact(self, own: ImpactSummary, others: Sequence[ImpactSummary]) -> ImpactSummary:
         rows = merging.exposure(own.rows, [summary.rows for summary in others], self._fan_out.in_volume, EXAMPLES)
-        counts = zip(*(attrs.astuple(summary, recurse=False)[1:] for summary in (own, *others)), strict=True)
-        return ImpactSummary(rows, *map(sum, counts))
+        counts = zip(*(attrs.astuple(summary, recurse=False)[1:-1] for summary in (own, *others)), strict=True)
+        return ImpactSummary(rows, *map(sum, counts), totals_estimated=any(s.totals_estimated for s in (own, *others)))
 
 
 def _usage(parts: Sequence[ShardUsage]) -> ShardUsage:

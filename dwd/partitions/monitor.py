@@ -27,7 +27,7 @@ GROUP_CODES: Final = REPLICA_CODES | frozenset(
         *(health.SEGMENTS_LOST, health.ZERO_MARGIN, health.DEGRADED, health.DAMAGED, health.AT_FALLBACK),
         *(health.DATA_ON_ONE_NODE, health.CONVERSION_WAITS, health.QUOTA_FULL, health.SCRUB_LATE, health.LOCKS_LOST),
         *(health.SCAN_INCOMPLETE, health.MIGRATION_STALLED, health.TRASH_PURGED_EARLY),
-        *(health.REPLICAS_DIFFER, health.RETENTION_CLOCK_BEHIND, health.UNKNOWN_SHARDS),
+        *(health.REPLICAS_DIFFER, health.RETENTION_CLOCK_BEHIND, health.UNKNOWN_SHARDS, health.REPAIR_LATE),
     }
 )
 _IDS: Final = PARTITIONS_END - FIRST_PARTITION

@@ -84,6 +84,13 @@ def plan_balance(
     return MovePlan(tuple(moves), moved, ledger.least, ledger.least - moved)
 
 
+def overfull(held: BrickUsage, candidates: Sequence[Candidate], tolerance: float) -> set[BrickId]:
+    """Return the bricks above their fair share, or none if every brick is within a fraction of its share."""
+    shares = [(brick, held.by_brick.get(brick, 0), share) for brick, share in _fair_bytes(candidates, held).items()]
+    is_balanced = all(abs(size - share) <= tolerance * share for _, size, share in shares)
+    return set() if is_balanced else {brick for brick, size, share in shares if size > share}
+
+
 def plan_drain(
     segments: Iterable[Segment], leaving: Collection[BrickId], candidates: Iterable[Candidate], segments_max: int
 ) -> MovePlan:

@@ -14,7 +14,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, LogIndex
 from dwd.model.inode import Inode
 from dwd.model.invariants import invariant
-from dwd.statemachine.cluster import bricks, ca, documents, epochs, nodes, version
+from dwd.statemachine.cluster import bricks, ca, documents, epochs, nodes, repair, version
 from dwd.statemachine.geo import (
     constraints,
     dissolution,
@@ -95,6 +95,7 @@ from dwd.statemachine.schema.protection_commands import (
     SnapshotOperation,
 )
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, QuotaOperation, ScanQuota
+from dwd.statemachine.schema.repair_commands import IndexSegments, MigrateSegments, UpdateShardQueues
 from dwd.statemachine.schema.retention_commands import (
     AdvanceRetentionClock,
     PlaceHold,
@@ -159,6 +160,7 @@ def _perform(state: State, command: Command) -> Outcome:
     operation = command.operation
     if type(operation) is commands.UnlinkBy or type(operation) is commands.RemoveDirectoryBy:
         state.actor, operation = operation.actor, commands.without_actor(operation)
+    state.brick_index.is_deferred = True
     try:
         if state.partitions.in_use:
             partitions.check_operation(state, operation)
@@ -175,6 +177,8 @@ def _perform(state: State, command: Command) -> Outcome:
         invariant(state.writes == writes, "N6", command)
         state.volume.clock = clock
         return Refused(refusal.number)
+    finally:
+        state.brick_index.write(state.index)
     invariant(not state.saved_extents, "N3", command)
     if state.writes != writes or isinstance(command.operation, commands.OpenEpoch | commands.SetVolumeReadLevel):
         state.put_volume()
@@ -233,6 +237,8 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.set_policy(state, operation)
         case commands.MigrateShards() | commands.ReencodeSegment():
             return bricks.update_shard_locations(state, operation)
+        case IndexSegments() | MigrateSegments() | UpdateShardQueues():
+            return repair.perform(state, operation)
         case commands.PutBrick():
             return bricks.put_brick(state, operation)
         case commands.PutConversion():

@@ -14,10 +14,12 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.model.errors import BadRequest
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import STORED_BYTES_MAX
+from dwd.model.segment import Segment
 from dwd.model.units import KIB
 from dwd.wire.peer_messages import PeerDone, PeerFailed, Traced, checked_context
 
 NAMES_MAX: Final = 4096  # shards per ShardNames reply
+REMOVALS_MAX: Final = 64  # shards per RemoveShards, which a busy hard disk deletes well within the timeout
 IMAGE_BYTES_MAX: Final = HEADER_BYTES + STORED_BYTES_MAX  # largest shard: a header and a whole segment
 BRICK_BODY_BYTES_MAX: Final = 128 * KIB
 QUARANTINE_SINCE: Final = 7  # first protocol version with QuarantineShard, ListQuarantined and RestoreShard
@@ -31,7 +33,7 @@ class ProbeBrick(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class WriteShard(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Store the shard in the payload. Reply: PeerDone, once it is durable."""
+    """Store the shard in the payload or, if that is empty, the prepared one. Reply: PeerDone, once it is durable."""
 
     brick: BrickId
     uuid: bytes
@@ -124,6 +126,39 @@ class AskTicketKey(msgspec.Struct, frozen=True, array_like=True, tag=13):
     brick: ClassVar[BrickId] = BrickId(0)  # none, so that no disk delays it
 
 
+class ListShardsFrom(msgspec.Struct, frozen=True, array_like=True, tag=14):
+    """Like ListShards, from one shard directory on. This and the following need a node that supports version 8."""
+
+    brick: BrickId
+    uuid: bytes
+    directory: int
+
+
+class RemoveShards(msgspec.Struct, frozen=True, array_like=True, tag=15):
+    """Delete several shards. Reply: PeerDone."""
+
+    brick: BrickId
+    uuid: bytes
+    shards: tuple[tuple[SegmentId, ShardIndex], ...]
+
+
+class AskTraffic(msgspec.Struct, frozen=True, array_like=True, tag=16):
+    """Get the number of bytes that the brick's disk has transferred. Reply: TrafficReply."""
+
+    brick: BrickId
+    uuid: bytes
+
+
+class PrepareShard(msgspec.Struct, frozen=True, array_like=True, tag=17):
+    """Copy or reconstruct a shard into memory, where it awaits a WriteShard for 30 s. Reply: ShardPrepared."""
+
+    brick: BrickId
+    uuid: bytes
+    segment: Segment
+    index: ShardIndex
+    sources: tuple[ShardIndex, ...]  # k other shards, or only the shard itself
+
+
 ShardRequest: TypeAlias = (
     ProbeBrick
     | WriteShard
@@ -136,6 +171,10 @@ ShardRequest: TypeAlias = (
     | QuarantineShard
     | ListQuarantined
     | RestoreShard
+    | ListShardsFrom
+    | RemoveShards
+    | AskTraffic
+    | PrepareShard
 )
 BrickRequest: TypeAlias = ShardRequest | AskTicketKey
 
@@ -177,7 +216,30 @@ class TicketKey(msgspec.Struct, frozen=True, array_like=True, tag=68):
     shard_directories: dict[BrickId, bytes]
 
 
-BrickReply: TypeAlias = PeerDone | PeerFailed | ShardBytes | ShardNames | BrickSpaceReply | ShardRestored | TicketKey
+class TrafficReply(msgspec.Struct, frozen=True, array_like=True, tag=69):
+    """The bytes read and written since an arbitrary time."""
+
+    bytes: int
+    device: int  # 0: only the daemon's transfers on this brick are counted
+
+
+class ShardPrepared(msgspec.Struct, frozen=True, array_like=True, tag=70):
+    """Whether the shard is in memory. It is not if a source could not be read, or too many shards are waiting."""
+
+    is_ready: bool
+
+
+BrickReply: TypeAlias = (
+    PeerDone
+    | PeerFailed
+    | ShardBytes
+    | ShardNames
+    | BrickSpaceReply
+    | ShardRestored
+    | TicketKey
+    | TrafficReply
+    | ShardPrepared
+)
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _request_decoder: Final[msgspec.msgpack.Decoder[BrickRequest]] = msgspec.msgpack.Decoder(BrickRequest)

@@ -327,6 +327,10 @@ METADATA_FULL: Final = _code(
     "METADATA_FULL", Severity.ERROR, "the data directory's device is full: new files and directories cannot be created",
     "Free up space on the device that holds the data directory. Service then resumes without a restart.",
 )  # fmt: skip
+REPAIR_LATE: Final = _code(
+    "REPAIR_LATE", Severity.WARNING, "at its measured rate, the repair will not finish before its deadline",
+    "Raise the limits or the deadline with `dwd heal set`, reduce the clients' load, or add bricks.",
+)  # fmt: skip
 SCRUB_LATE: Final = _code(
     "SCRUB_LATE", Severity.WARNING, "the scrub will not verify all data before its deadline",
     "Raise the background I/O limit (`dwd heal set`), or increase `scrub_days`.",
@@ -520,6 +524,7 @@ CODES: Final = MappingProxyType(
                 METADATA_FULL,
                 QUOTA_FULL,
                 NO_SECOND_REGION,
+                REPAIR_LATE,
                 SCRUB_LATE,
                 METRICS_UNSERVED,
             ),

@@ -143,6 +143,15 @@ SEGMENTS_AT_FALLBACK: Final = gauge(
 )
 SEGMENTS_DAMAGED: Final = gauge("dwfs_segments_damaged", "Segments with damaged shards that are not yet repaired.")
 SHARDS_HOMELESS: Final = gauge("dwfs_shards_homeless", "Shards that need rebuilding but have no brick available.")
+SHARDS_DELEGATED: Final = counter(
+    "dwfs_shards_delegated_total", "Shards that another node has fetched and decoded at this leader's request."
+)
+DISKS_LIMITED: Final = gauge(
+    "dwfs_background_limited_disks", "Disks on which this node's repairs, moves or scrub are yielding to clients."
+)
+BRICK_INDEX_COMPLETE: Final = gauge(
+    "dwfs_brick_index_complete", "1 if the root group's index from bricks to segments covers all segments."
+)
 HEALING_LEFT: Final = gauge("dwfs_healing_left_bytes", "Bytes that healing has yet to write.")
 SHARDS_MENDED: Final = counter("dwfs_shards_mended_total", "Damaged shards repaired in place.")
 SHARDS_RESYNCED: Final = counter("dwfs_shards_resynced_total", "Shards found again on bricks that came back online.")
@@ -517,6 +526,7 @@ NODE_METRICS: Final = (
     ),
     *(HEALING, SEGMENTS_SURVEYED, SEGMENTS_DEGRADED, SEGMENTS_ZERO_MARGIN, SEGMENTS_LOST, SEGMENTS_AT_FALLBACK),
     *(SEGMENTS_CONCENTRATED, SEGMENTS_DAMAGED, SHARDS_HOMELESS, HEALING_LEFT, SHARDS_MENDED, SHARDS_RESYNCED),
+    *(SHARDS_DELEGATED, DISKS_LIMITED, BRICK_INDEX_COMPLETE),
     *(SCRUB_RUNNING, SCRUB_VERIFIED, SCRUB_LEFT, SCRUB_DAMAGED, SCRUB_FINISHED, SCRUB_MARGIN),
     *(BACKGROUND_BYTES, BACKGROUND_OPERATIONS, CONVERSIONS, ORPHANS, ORPHANS_REAPED, GARBAGE_SEGMENTS),
     *(GARBAGE_STRAYS, REPACKED_SEGMENTS, REPACKED, MIGRATION_LEFT, MIGRATED),

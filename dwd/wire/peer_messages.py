@@ -22,7 +22,17 @@ from dwd.codec.undecodable import UNDECODABLE
 from dwd.codec.wrapped_key import WrappedKey
 from dwd.model.cluster_version import BASELINE
 from dwd.model.errors import BadRequest, ProtocolMismatch
-from dwd.model.ids import InodeNumber, LogIndex, NodeId, RequestNumber, SegmentId, SessionId, ShardIndex, VolumeId
+from dwd.model.ids import (
+    BrickId,
+    InodeNumber,
+    LogIndex,
+    NodeId,
+    RequestNumber,
+    SegmentId,
+    SessionId,
+    ShardIndex,
+    VolumeId,
+)
 from dwd.model.log_history import LogHistory
 from dwd.model.protection import Protection
 from dwd.model.tiers import NOTHING_CHOSEN, PlacementSettings
@@ -182,6 +192,20 @@ class FoundDamaged(msgspec.Struct, frozen=True, array_like=True, tag=11):
     shards: tuple[tuple[SegmentId, ShardIndex], ...]
 
 
+class SweepBrick(msgspec.Struct, frozen=True, array_like=True, tag=220):
+    """Have the node that cares for a brick sweep it. Reply: PeerDone. Requires cluster version 8."""
+
+    brick: BrickId
+    at_once: bool = False  # the sender has just seen it come online
+    is_purge: bool = False  # the operator has released its unknown shards
+
+
+class FoundStrays(msgspec.Struct, frozen=True, array_like=True, tag=221):
+    """Report unreferenced shards, for the receiver to check and remove. Reply: PeerDone. Requires cluster version 8."""
+
+    shards: tuple[tuple[BrickId, SegmentId, ShardIndex], ...]
+
+
 class Traced(msgspec.Struct, frozen=True, array_like=True, tag=12):
     """An envelope that adds a trace context (dwd.model.trace) to a peer or brick request."""
 
@@ -223,6 +247,8 @@ PeerRequest: TypeAlias = (
     | JoinRequest
     | KeyedJoinRequest
     | FoundDamaged
+    | SweepBrick
+    | FoundStrays
     | AskAuthority
     | TakeAuthority
     | PrepareVersion

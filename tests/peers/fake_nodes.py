@@ -25,6 +25,7 @@ from dwd.servers.peer.geo import RegionServices
 from dwd.servers.peer.reads import TicketServer
 from dwd.servers.peer.server import PeerGateway, PeerServices
 from dwd.statemachine.schema.outcomes import Done
+from dwd.storage.segments.prepared_shards import PreparedShards
 from dwd.system.host.wall_clock import SystemClock
 from dwd.system.net.group_sockets import DATA_GROUP
 from dwd.system.net.peer_links import PeerLinks
@@ -266,6 +267,7 @@ class AdminNode:
             self.end_batch,
             lambda sender, numbers: self.release_orphans.append((sender, numbers)),
             self.damaged.extend,
+            Mock(),
             self.chunk,
             lambda end: b"hash of %d" % end,
             lambda end, digest, _: self.verdicts.append((end, digest)),
@@ -294,6 +296,7 @@ class AdminNode:
                 self.bricks.get,
                 self.tracing,
                 (tickets := TicketServer(credentials, b"", dict)).ticket_key,
+                PreparedShards(cluster.volume, self.bricks.get),
             ),
             lambda: BASELINE,
             self.mounts,

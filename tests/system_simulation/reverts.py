@@ -15,9 +15,9 @@ REVERTS: dict[str, tuple[tuple[str, str, str], ...]] = {
     ),
     "ef501d93": (  # the inventory of a brick ends at the first segment that is being written, and is not repeated
         (
-            "dwd.storage.maintenance.healing",
-            "ShardInventory(self._metadata.state.segments_end())",
-            "ShardInventory(min((*self._segments.in_flight, self._metadata.state.segments_end())))",
+            "dwd.storage.maintenance.presence",
+            "in run.bitmaps.items():",
+            "in run.bitmaps.items() if all(run.number * RUN_IDS < s for s in self._segments.in_flight) else ():",
         ),
         ("dwd.daemon.wiring.replicas", "healer.relist()", "pass"),
     ),

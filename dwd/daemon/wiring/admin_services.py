@@ -139,6 +139,7 @@ def build_admin(
         protection_operations=protection_operations,
         scrubber=scrubber,
         healer=healer,
+        budget_setting=maintenance.budget_setting,
         rebalancer=rebalancer,
         throttle=throttle,
         cluster=cluster,

@@ -90,6 +90,10 @@ def _monitors(log_space: LogSpace, maintenance: MaintenanceServices, geo: GeoSer
     conflicts, migration = ConflictMonitor(geo.conflicts), MigrationMonitor(maintenance.migrator)
     defragmentation = DefragmentationMonitor(maintenance.defragmenter)
     return [
+        Feature(
+            monitoring=MonitoringSource(readings=maintenance.monitor.readings, rows=maintenance.monitor.rows),
+            tasks=(maintenance.scrubber.bricks.run,),
+        ),
         Feature(monitoring=MonitoringSource(conflicts.symptoms), tasks=(conflicts.run,)),
         Feature(monitoring=MonitoringSource(readings=log_space.readings), early_tasks=(log_space.run,)),
         Feature(monitoring=MonitoringSource(migration.symptoms, migration.readings, migration.rows)),
@@ -141,6 +145,8 @@ def _register_callbacks(
             reaper=file_services.reaper,
             orphans=file_services.orphans,
             damage=maintenance.damage,
+            sweep=maintenance.garbage.sweeper.heard,
+            find_source=bricks.find,
             shard_directories=partial(_shard_directories, resources.locations, bricks),
             find_brick=partial(_own_brick, resources.locations, bricks),
             join=cluster_services.cluster.join,

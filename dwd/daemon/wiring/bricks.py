@@ -146,7 +146,7 @@ async def _start_scrub(scrubber: Scrubber, request: protection.ScrubStartRequest
 
 
 async def _set_budget(services: AdminServices, request: protection.HealSetRequest, _: ShowProgress) -> HealReport:
-    await services.throttle.change(lambda current: _budget(current, request))
+    await services.budget_setting.change(lambda current: _budget(current, request))
     services.healer.wake()
     return heal_report(services)
 
@@ -211,6 +211,7 @@ def heal_report(services: AdminServices) -> HealReport:
         rate_most=services.throttle.budget.bytes_per_s,
         operations_most=services.throttle.budget.operations_per_s,
         deadline=services.throttle.budget.deadline_s,
+        deadline_in_effect=services.throttle.deadline_s,
         foreground=round(throttle.foreground_bytes_per_s),
         problem="; ".join(filter(None, (healing.problem, rebalancing.problem))),
     )

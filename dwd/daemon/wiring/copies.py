@@ -33,9 +33,9 @@ def connect(
     async def purge(request: BrickPurgeRequest, _: ShowProgress) -> BrickPurgeReport:
         has_groups = not locations.identity.group and fan_out.exist
         reports = (await fan_out.each(BRICK_PURGE, request)).complete() if has_groups else []
-        kept = garbage.kept_unknown()
+        kept = garbage.sweeper.kept_unknown()
         if not request.dry_run:
-            garbage.purge_unknown()
+            garbage.sweeper.purge_unknown()
         return BrickPurgeReport(
             shards=sum(kept.values()) + sum(report.shards for report in reports),
             bricks=tuple(sorted({*kept, *(brick for report in reports for brick in report.bricks)})),
@@ -44,12 +44,12 @@ def connect(
 
     def symptoms() -> Iterator[Symptom]:
         yield from guard.cluster.symptoms()
-        for brick, count in garbage.kept_unknown().items():
+        for brick, count in garbage.sweeper.kept_unknown().items():
             text = f"brick {brick} has shards that the metadata does not know ({count:,}); they are being kept"
             yield Symptom(health.UNKNOWN_SHARDS, f"brick {brick}", text, count)
 
     def readings() -> Iterator[Reading]:
-        yield Reading(metrics_node.UNKNOWN_SHARDS, {(): sum(garbage.kept_unknown().values())})
+        yield Reading(metrics_node.UNKNOWN_SHARDS, {(): sum(garbage.sweeper.kept_unknown().values())})
 
     return Feature(
         commands=[bind(BRICK_PURGE, purge)],

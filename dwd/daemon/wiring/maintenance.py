@@ -10,13 +10,18 @@ from dwd.daemon.recovery.hold import RecoveryHold
 from dwd.daemon.wiring.file_services import FileServices
 from dwd.daemon.wiring.hooks import Hooks
 from dwd.daemon.wiring.resources import NodeResources
+from dwd.model.ids import NodeId
 from dwd.model.units import DAY_S
+from dwd.monitoring.repair import RepairMonitor
 from dwd.storage.bricks.ejector import Ejector
+from dwd.storage.maintenance.brick_throttle import BrickThrottle
 from dwd.storage.maintenance.bucket_migration import BucketMigrator
+from dwd.storage.maintenance.budget_setting import BudgetSetting
 from dwd.storage.maintenance.compaction import Compactor
 from dwd.storage.maintenance.conversion import Converter
 from dwd.storage.maintenance.convert_mixed import MixedSegmentConverter
 from dwd.storage.maintenance.core.deletion_bursts import DeletionBursts
+from dwd.storage.maintenance.custody import Custody
 from dwd.storage.maintenance.damage_reports import DamageReports
 from dwd.storage.maintenance.defragmentation import Defragmenter
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
@@ -36,6 +41,8 @@ from dwd.system.host.wall_clock import SystemClock
 class MaintenanceServices:
     """The background maintenance services, which share one I/O budget."""
 
+    budget_setting: BudgetSetting
+    monitor: RepairMonitor
     throttle: BackgroundThrottle
     compactor: Compactor
     healer: Healer
@@ -57,21 +64,29 @@ class MaintenanceServices:
 
 
 def build_maintenance(
-    resources: NodeResources, hooks: Hooks, file_services: FileServices, recovery_hold: RecoveryHold
+    resources: NodeResources,
+    hooks: Hooks,
+    file_services: FileServices,
+    recovery_hold: RecoveryHold,
+    is_replica: Callable[[NodeId], bool],
 ) -> MaintenanceServices:
     """Construct the services without starting them."""
     metadata, segments, budget = file_services.metadata, file_services.segments, budget_file(resources.data_dir.path)
     throttle = BackgroundThrottle(
         budget.read(),
         lambda: segments.counters.bytes_read + segments.counters.bytes_written,
-        budget.write,
         sharers=hooks.sharers,
     )
+    budget_setting = BudgetSetting(metadata, throttle, budget.write)
+    brick_throttle = BrickThrottle(segments, throttle)
+    custody = Custody(resources.role, metadata.state, resources.bricks, is_replica)
     claims = SegmentLocks()
-    migration = ShardMigrator(metadata, segments, claims, throttle)
+    migration = ShardMigrator(metadata, segments, claims, brick_throttle)
     bursts, reaper, space = DeletionBursts(), file_services.reaper, file_services.space
     holds = GarbageHolds(metadata, checkpoint=hooks.checkpoint_hold, recovery=recovery_hold)
-    garbage = GarbageCollector(metadata, segments, space, claims, resources.role, holds=holds)
+    garbage = GarbageCollector(
+        metadata, segments, space, claims, custody, send=resources.peering.send_for_sweep, holds=holds
+    )
     compactor = Compactor(
         metadata, segments, lambda: bursts.defers_round(reaper.reaped) and space.has_ample_space, collector=garbage
     )
@@ -84,8 +99,9 @@ def build_maintenance(
         metadata,
         segments,
         mixed_converter,
-        throttle,
+        brick_throttle,
         SystemClock(),
+        custody=custody,
         period_s=resources.options.policy.scrub_days * DAY_S,
         bucket_period_s=resources.options.bucket_scrub_days * DAY_S,
         after_pass=(mirroring.scrub,),
@@ -94,12 +110,16 @@ def build_maintenance(
     migrator = BucketMigrator(metadata, segments, claims, compactor, throttle, on_moved=healer.wake)
     defragmenter = Defragmenter(metadata, compactor, throttle, file_services.space, garbage.holds, segments.protection)
     resources.consensus.on_applied.append(defragmenter.applied)
+    resources.consensus.on_applied.extend((budget_setting.applied, scrubber.bricks.applied))
+    resources.consensus.on_replaced.append(budget_setting.adopt)
     return MaintenanceServices(
+        budget_setting=budget_setting,
+        monitor=RepairMonitor(metadata.state, segments.counters, brick_throttle),
         throttle=throttle,
         compactor=compactor,
         healer=healer,
         damage=damage,
-        rebalancer=Rebalancer(metadata, segments, migration, migrator=migrator),
+        rebalancer=Rebalancer(metadata, segments, migration, healer.crowding, migrator=migrator),
         migrator=migrator,
         scrubber=scrubber,
         garbage=garbage,

@@ -109,7 +109,7 @@ class Node:
     async def _sweep(self) -> None:
         """Run garbage sweeps, once everything logged by earlier runs of this node has been applied."""
         await self.mounts.loaded.wait()
-        await self.garbage.run_sweeps()
+        await self.garbage.sweeper.run()
 
     async def _lead(self) -> None:
         """Run the leader-only tasks. Work interrupted by cancellation can be resumed from the records."""

@@ -79,7 +79,7 @@ def build_shared(
         else None
     )
     recovery_hold = RecoveryHold(peering, consensus, checkpointer)
-    maintenance = build_maintenance(resources, hooks, file_services, recovery_hold)
+    maintenance = build_maintenance(resources, hooks, file_services, recovery_hold, is_replica)
     views = ReadViews(consensus, partial(open_snapshot, data_dir.store))
     membership = Membership(consensus, peering, metadata, mounts.share, resources.options.lead_in, placement=placement)
     path, key = data_dir.path, resources.key

@@ -49,6 +49,7 @@ def what_if(parts: Sequence[WhatIfReport], in_volume: Callable[[str], str], limi
     """Combine the reports of `dwd what-if lose`."""
     return replace(
         summed(parts, "files", "bytes", "rebuild_bytes", "waiting"),
+        totals_estimated=any(report.totals_estimated for report in parts),
         exposed=exposure(parts[0].exposed, [report.exposed for report in parts[1:]], in_volume, limit),
         seconds=_total_seconds([report.seconds for report in parts]),
         warning=joined(report.warning for report in parts),

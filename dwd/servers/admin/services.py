@@ -22,6 +22,7 @@ from dwd.servers.admin.geo import RegionHandlers
 from dwd.servers.web.logins import Logins
 from dwd.storage.maintenance.brick_operations import BrickOperations
 from dwd.storage.maintenance.brick_replacement import BrickReplacer
+from dwd.storage.maintenance.budget_setting import BudgetSetting
 from dwd.storage.maintenance.fsck import Fsck
 from dwd.storage.maintenance.healing import Healer
 from dwd.storage.maintenance.placement_reports import PlacementReports
@@ -67,6 +68,7 @@ class AdminServices:
     healer: Healer
     rebalancer: Rebalancer
     throttle: BackgroundThrottle
+    budget_setting: BudgetSetting
     cluster: ClusterServices
     metrics_collector: MetricsCollector
     health: Health

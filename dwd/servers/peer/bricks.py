@@ -27,8 +27,9 @@ from dwd.model.errors import BadRequest, BrickFault, CorruptShard, DwError, Volu
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import STORED_BYTES_MAX
 from dwd.model.units import KIB
-from dwd.ports import Brick
+from dwd.ports import Brick, OnDisk
 from dwd.servers.peer.frames import PeerFrames
+from dwd.storage.segments.prepared_shards import PreparedShards
 from dwd.system.native._native import Connection
 from dwd.system.native.frames import send_frame
 from dwd.system.runtime.cores import scaled
@@ -39,22 +40,28 @@ from dwd.wire.brick_messages import (
     NAMES_MAX,
     AskSpace,
     AskTicketKey,
+    AskTraffic,
     BrickReply,
     BrickRequest,
     BrickSpaceReply,
     ListQuarantined,
     ListShards,
+    ListShardsFrom,
+    PrepareShard,
     ProbeBrick,
     QuarantineShard,
     ReadBody,
     ReadShard,
     RemoveShard,
+    RemoveShards,
     RestoreShard,
     ShardBytes,
     ShardNames,
+    ShardPrepared,
     ShardRequest,
     ShardRestored,
     TicketKey,
+    TrafficReply,
     VerifyShard,
     WriteShard,
     decode_traced_brick_request,
@@ -69,7 +76,9 @@ _TRANSFER_S_MAX: Final = 15.0  # for the rest of a frame
 _REPLY_TIMEOUT_S: Final = 12.0  # then return a fault, before the caller itself times out
 
 _Answer: TypeAlias = tuple[BrickReply, Buffer]
-_Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | QuarantineShard | ProbeBrick  # answered by PeerDone
+_Done: TypeAlias = WriteShard | VerifyShard | RemoveShard | RemoveShards | QuarantineShard | ProbeBrick
+_Listing: TypeAlias = ListShards | ListShardsFrom | ListQuarantined
+_OnDisk: TypeAlias = _Done | ReadShard | ReadBody | RestoreShard | AskSpace  # with one reply
 
 
 class BrickServer:
@@ -81,7 +90,9 @@ class BrickServer:
         find_brick: Callable[[BrickId], Brick | None],
         tracing: Tracing,
         ticket_key: Callable[[], TicketKey],
+        prepared: PreparedShards,
     ) -> None:
+        self._prepared = prepared
         self._ticket_key = ticket_key
         self._volume = volume
         self.tracing: Final = tracing
@@ -122,8 +133,17 @@ class BrickServer:
             return
         try:
             brick = self._brick(request)
-            if isinstance(request, ListShards | ListQuarantined):
-                names = brick.list_shards() if isinstance(request, ListShards) else brick.list_quarantined()
+            if isinstance(request, PrepareShard):  # it waits for other disks, so it takes no slot of this one
+                yield (
+                    ShardPrepared(self._prepared.prepare(brick.id, request.segment, request.index, request.sources)),
+                    b"",
+                )
+            elif isinstance(request, AskTraffic):
+                traffic = _on_disk(brick).traffic()
+                assert traffic is not None
+                yield TrafficReply(traffic.bytes, traffic.device), b""
+            elif isinstance(request, _Listing):
+                names = _names(brick, request)
                 while True:
                     yield self._with_slot(brick, lambda: _next_page(names))
             else:
@@ -151,7 +171,7 @@ class BrickServer:
         finally:
             slots.release()
 
-    def _perform(self, brick: Brick, request: ShardRequest, image: memoryview) -> tuple[BrickReply, Buffer]:
+    def _perform(self, brick: Brick, request: _OnDisk, image: memoryview) -> tuple[BrickReply, Buffer]:
         match request:
             case ReadShard():
                 return _read(brick, request)
@@ -162,14 +182,14 @@ class BrickServer:
             case AskSpace():
                 space = brick.space()
                 return BrickSpaceReply(space.total, space.free, space.device, space.inodes), b""
-            case ListShards() | ListQuarantined():
-                raise BadRequest("a shard listing cannot be returned in a single reply")
             case _:
                 self._perform_without_result(brick, request, image)
                 return PeerDone(), b""
 
     def _perform_without_result(self, brick: Brick, request: _Done, image: memoryview) -> None:
         match request:
+            case WriteShard() if not image:
+                self._prepared.write(brick, request.segment, request.index)
             case WriteShard():
                 self._check_image(request, image)
                 brick.write_shard(request.segment, request.index, [image[:HEADER_BYTES], image[HEADER_BYTES:]])
@@ -177,9 +197,12 @@ class BrickServer:
                 brick.verify_shard(request.segment, request.index)
             case RemoveShard():
                 brick.remove_shard(request.segment, request.index)
+            case RemoveShards():
+                _on_disk(brick).remove_shards(request.shards)
             case QuarantineShard():
                 brick.quarantine(request.segment, request.index)
             case ProbeBrick():
+                self._prepared.expire()
                 brick.probe()
 
     def _check_image(self, request: WriteShard, image: memoryview) -> None:
@@ -250,6 +273,18 @@ class BrickSession:
 
     def _reply(self, correlation: int, reply: BrickReply, payload: Buffer) -> None:
         send_frame(self._connection, correlation, encode_brick(reply), (payload,), monotonic() + _TRANSFER_S_MAX)
+
+
+def _on_disk(brick: Brick) -> OnDisk:
+    if not isinstance(brick, OnDisk):
+        raise BadRequest(f"brick {brick.id} is not a directory")
+    return brick
+
+
+def _names(brick: Brick, request: _Listing) -> Iterator[tuple[SegmentId, ShardIndex]]:
+    if isinstance(request, ListShardsFrom):
+        return _on_disk(brick).list_shards_from(request.directory)
+    return brick.list_shards() if isinstance(request, ListShards) else brick.list_quarantined()
 
 
 def _hung(brick: BrickId) -> BrickFault:

@@ -31,6 +31,7 @@ from dwd.wire.peer_messages import (
     FetchSnapshot,
     Forward,
     FoundDamaged,
+    FoundStrays,
     JudgedState,
     MetadataSpace,
     NotLeaderReply,
@@ -43,6 +44,7 @@ from dwd.wire.peer_messages import (
     RenewRequest,
     SnapshotPiece,
     StateHash,
+    SweepBrick,
     TakeAuthority,
     decode_traced_peer_request,
     encode_peer,
@@ -61,6 +63,7 @@ class CallServices:
     end_batch: Callable[[], None]  # called after all requests of one socket read
     release_orphans: Callable[[NodeId, tuple[InodeNumber, ...]], None]
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
+    sweep: Callable[[SweepBrick | FoundStrays], None]
     snapshot_chunk: Callable[[bytes, int], Awaitable[bytes]]
     state_hash: Callable[[LogIndex], bytes | None]  # None: not available yet
     on_state_verdict: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
@@ -155,6 +158,8 @@ class PeerCallServer:
                     services.release_orphans(self._node, request.numbers)
                 case FoundDamaged():
                     services.found_damaged(request.shards)
+                case SweepBrick() | FoundStrays():
+                    services.sweep(request)
                 case AskStateHash():
                     digest = services.state_hash(request.end)
                     outcomes, rows = hash_parts(digest or b"")

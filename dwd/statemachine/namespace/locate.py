@@ -8,7 +8,7 @@ import errno
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -17,14 +17,13 @@ from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
 from dwd.model.inode import Inode
 from dwd.model.limits import FILE_BYTES_MAX
-from dwd.model.segment import Segment
+from dwd.model.segment import Extent, Segment
 from dwd.statemachine.namespace.queries import live_extents, lookup
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 
 _LINKS_FOLLOWED_MAX: Final = 40  # same as Linux
 _PROGRESS_ROWS: Final = 4096
-_SEGMENTS_KNOWN_MAX: Final = 1 << 16  # segment classifications cached before the cache is cleared
 
 
 @attrs.frozen
@@ -36,12 +35,12 @@ class SegmentUsage:
     extents: int
 
 
-@attrs.frozen
-class Exposure:
-    """The byte counts of one file, grouped by the classification of their segments."""
+class Reference(NamedTuple):
+    """An extent of a file."""
 
     number: InodeNumber
-    bytes: dict[int, int]
+    extent: Extent
+    until: int | None  # the last snapshot that may contain a saved extent; None for a current one
 
 
 def _shown(name: bytes) -> str:
@@ -110,53 +109,39 @@ def holders(state: State, segments: Iterable[SegmentId]) -> Iterator[tuple[Segme
             yield number, inode, size
 
 
-def exposures(state: State, classify: Callable[[Segment], int], inline: int) -> Iterator[Exposure]:
-    """Yield the classified byte counts of every file with data, including orphans, in inode order.
+def references(state: State, segment: Segment) -> Iterator[Reference]:
+    """Yield the current and the saved extents that refer to a segment."""
+    has_snapshots = state.snapshots.latest is not None
+    for packed in state.contents(segment.id):
+        bounds = packed.inode, packed.offset, packed.offset + packed.length
+        current = ((b"", offset, extent) for offset, extent in state.extents(*bounds))
+        for key, offset, extent in chain(current, state.saved_extents_in(*bounds) if has_snapshots else ()):
+            if extent.segment == segment.id and extent.at - packed.at == offset - packed.offset:
+                yield Reference(packed.inode, extent, keys.saved_fields(key)[1] if key else None)
 
-    `classify` classifies a segment; `inline` is the class of data stored in the metadata.
-    """
-    known: dict[SegmentId, int | None] = {}
-    current, held = InodeNumber(0), Counter[int]()
-    for key, raw in state.store.range(*keys.table(b"E")):
-        extent = records.EXTENT.decode(raw)
+
+def inline_references(state: State) -> Iterator[Reference]:
+    """Yield the current and the saved extents whose data is in the metadata."""
+    for key, _ in state.store.range(*keys.table(b"B")):
         number = InodeNumber(keys.number_of(key))
-        if number != current:
-            if held:
-                yield Exposure(current, dict(held))
-            current, held = number, Counter()
-        classification = inline if extent.data else _classify_cached(state, extent.segment, classify, known)
-        if classification is not None:
-            held[classification] += extent.length
-    if held:
-        yield Exposure(current, dict(held))
+        yield from (Reference(number, e, None) for _, e in state.extents(number, 0, FILE_BYTES_MAX) if e.data)
+    for saved_key, raw in state.store.range(b"oE", b"oF"):
+        if (extent := records.EXTENT.decode(raw)).data:
+            key, until = keys.saved_fields(saved_key)
+            yield Reference(InodeNumber(keys.number_of(key)), extent, until)
 
 
-def snapshot_exposures(
-    state: State, classify: Callable[[Segment], int], inline: int
-) -> Iterator[tuple[int | None, int, int, int]]:
-    """Yield the class of every current and saved extent, its inode, and the range of snapshots that may contain it."""
-    latest = state.snapshots.latest
-    if latest is None:
-        return
-    known: dict[SegmentId, int | None] = {}
-    current = ((raw, key, latest.changed) for key, raw in state.store.range(*keys.table(b"E")))
-    saved = ((raw, *keys.saved_fields(key)) for key, raw in state.store.range(b"oE", b"oF"))
-    for raw, key, until in chain(current, saved):
-        extent = records.EXTENT.decode(raw)
-        kind = inline if extent.data else _classify_cached(state, extent.segment, classify, known)
-        yield kind, keys.number_of(key), extent.changed, until
-
-
-def _classify_cached(
-    state: State, number: SegmentId, classify: Callable[[Segment], int], known: dict[SegmentId, int | None]
-) -> int | None:
-    """Return a segment's cached classification, or None if it has no record, which is left for fsck to report."""
-    if number not in known:
-        if len(known) >= _SEGMENTS_KNOWN_MAX:
-            known.clear()
-        segment = state.find_segment(number)
-        known[number] = None if segment is None else classify(segment)
-    return known[number]
+def data_totals(state: State, extents_max: int, progress: Callable[[int], None]) -> tuple[int, int] | None:
+    """Return the number of files with data, including orphans, and its size; or None if there are too many extents."""
+    files = size = last = 0
+    for seen, (key, raw) in enumerate(state.store.range(*keys.table(b"E")), 1):
+        if seen > extents_max:
+            return None
+        if not (extent := records.EXTENT.decode(raw)).missing:
+            files, size, last = files + (keys.number_of(key) != last), size + extent.length, keys.number_of(key)
+        if not seen % _PROGRESS_ROWS:
+            progress(seen)
+    return files, size
 
 
 def paths(state: State, numbers: Collection[InodeNumber]) -> dict[InodeNumber, bytes]:

@@ -11,7 +11,7 @@ from msgspec.structs import astuple, replace
 
 from dwd.model.cluster_version import SPANNING_FEATURES
 from dwd.model.errors import NamespaceRefusal
-from dwd.model.ids import ROOT, LeaseId, SessionId
+from dwd.model.ids import ROOT, LeaseId, SegmentId, SessionId
 from dwd.model.inode import STUB
 from dwd.model.partition_ids import GENERATIONS_END, GROUP_IDS_END, group_of_index, partition_of, root_name
 from dwd.statemachine.namespace import (
@@ -187,6 +187,7 @@ def _import(state: State, op: ImportRows) -> None:
                     inode = records.INODE.decode(raw)
                     shared_quotas.count_inode(arrival.counts, inode, sign)
                     partition_seals.count_inode(arrival.counts, inode, sign)
+        _index_row(state, key, value)
         if arrival is not None and partition_seals.is_seal(key):
             partition_seals.import_seal(state, arrival.counts, key, value)
         elif value is None:
@@ -196,6 +197,11 @@ def _import(state: State, op: ImportRows) -> None:
     partitions.put_partition(state, replace(record, totals=Totals(*totals)))
     if arrival is not None:
         _put_arrival(state, op.partition, arrival.counts)
+
+
+def _index_row(state: State, key: bytes, value: bytes | None) -> None:
+    if key.startswith(b"S"):
+        state.index_segment(SegmentId(keys.number_of(key)), None if value is None else records.SEGMENT.decode(value))
 
 
 def count_row(totals: list[int], key: bytes, value: bytes | None, sign: int) -> None:
@@ -387,6 +393,7 @@ def _purge(state: State, partition: int) -> None:
     for key in found or [key for key, _ in partition_rows.scattered_rows(state.all_rows, partition)]:
         if partition_seals.is_seal(key):
             partition_seals.discard(state, key)
+        _index_row(state, key, None)
         state.all_rows.delete(key)
     if found:
         partitions.put_partition(state, replace(record, purged=found[-1] + b"\0"))

@@ -22,6 +22,7 @@ from dwd.statemachine.schema import (
 )
 from dwd.statemachine.schema.commands import Operation, Shippable
 from dwd.statemachine.schema.constraint_commands import PutConstraints
+from dwd.statemachine.schema.repair_commands import RepairOperation
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, ReleaseHold, Retain
 from dwd.statemachine.schema.state import State
 
@@ -154,6 +155,7 @@ RULES: Final = checked_rules([
         commands.SetPolicy, commands.PutBrick, commands.PutConversion, commands.DropConversion, commands.RecordScrub,
         commands.ReencodeSegment, commands.PurgeTrash, commands.RecountTrash,
     ),
+    *_internal(*get_args(RepairOperation)),
     # Sessions, leases and read levels belong to one cluster.
     *_internal(
         commands.OpenSession, commands.CloseSession, commands.TakeNumbers, commands.TakeLease, commands.ReturnLeases,

@@ -40,6 +40,7 @@ from dwd.statemachine.schema.region_commands import (
     RegionControlOperation,
     StableCut,
 )
+from dwd.statemachine.schema.repair_commands import RepairOperation
 from dwd.statemachine.schema.retention_commands import RetentionOperation
 
 
@@ -669,6 +670,7 @@ Operation: TypeAlias = (
     | PutConversion
     | DropConversion
     | RecordScrub
+    | RepairOperation
     | PutNode
     | PutToken
     | UseToken

@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import BASELINE, LEAVING_REGIONS, NETWORK_ACCESS
+from dwd.model.cluster_version import BASELINE, BRICK_INDEX, LEAVING_REGIONS, NETWORK_ACCESS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import (
     BrickId,
@@ -30,6 +30,7 @@ from dwd.model.partition_ids import FIRST_PARTITION, PARTITIONS_END, first_index
 from dwd.model.region import NO_REGION, RealmId, RegionId
 from dwd.model.segment import Extent, PackedRange, Segment
 from dwd.statemachine.schema import keys, records, trash_settings
+from dwd.statemachine.schema.brick_index import BrickIndex
 from dwd.statemachine.schema.lease_table import LeaseTable
 from dwd.statemachine.schema.lock_table import LockTable
 from dwd.statemachine.schema.partition_rows import ChangedRows, VisibleRows, ranged_partition
@@ -71,6 +72,7 @@ class State:
     def __init__(self, store: Store) -> None:
         self.store = store  # without the rows of partitions that are arriving or leaving
         self.all_rows = store
+        self.brick_index = BrickIndex(store)
         self.index = LogIndex(0)  # of the current command
         self.time = 0  # of the current command, used for file timestamps
         self.logged = 0  # its log time; decreases only after a large clock error, and never with regions
@@ -156,6 +158,7 @@ class State:
 
     def reload(self) -> None:
         """Drop all caches after the contents of the store have been replaced."""
+        self.brick_index = BrickIndex(self.all_rows)
         self.newest_requests.clear()
         self.known_sessions.clear()
         self.exported.clear()
@@ -447,11 +450,17 @@ class State:
     def put_segment(self, segment: Segment) -> None:
         """Store a segment record, moving it to the garbage table if it has no live data."""
         invariant(segment.live >= 0, "N3", segment)
+        self.index_segment(segment.id, segment if segment.live else None)
         kept = records.SEGMENT.encode(replace(segment, changed=self.index))
         self.put((keys.segment if segment.live else keys.garbage)(segment.id), kept)
         if not segment.live:
             self.delete(keys.segment(segment.id))
             self.delete(keys.contents(segment.id))
+
+    def index_segment(self, number: SegmentId, new: Segment | None) -> None:
+        """Update the brick index for a row of table S that is about to be written or removed."""
+        if self.version >= BRICK_INDEX:
+            self.brick_index.replace(number, new, self.index)
 
     def put_contents(self, number: SegmentId, placed: tuple[PackedRange, ...]) -> None:
         """Store the file ranges packed into a segment."""

@@ -303,11 +303,11 @@ class BrickCalls:
         self._bricks.report(read.brick.id, seconds, read.failure)
         return seconds
 
-    async def perform(self, work: Callable[[], None], timeout_s: float) -> None:
-        """Run `work`, which reports its own brick outcomes, in a thread that is abandoned after `timeout_s`."""
-        async with self._calls:
-            with trio.move_on_after(timeout_s):
-                await trio.to_thread.run_sync(work, limiter=_UNBOUNDED, abandon_on_cancel=True)
+    async def attempt(self, work: Callable[[], _T], timeout_s: float) -> _T | None:
+        """Run `work`, which changes nothing, in a thread. Return None after `timeout_s`. The caller limits these."""
+        with trio.move_on_after(timeout_s):
+            return await trio.to_thread.run_sync(work, limiter=_UNBOUNDED, abandon_on_cancel=True)
+        return None
 
     async def write(self, write: ShardWrite, image: ShardImage) -> None:
         """Write a shard. The outcome is recorded in `write`, even if a deadline cancels this call."""

@@ -10,7 +10,7 @@ import attrs
 from dwd.model.display import shown_bytes
 from dwd.model.errors import BrickInUse, NotSafe, TooSmall
 from dwd.model.ids import BrickId
-from dwd.placement.balance import Shortfall, drain_shortfall
+from dwd.placement.balance import Shortfall
 from dwd.placement.capacity import reserve_bytes
 from dwd.placement.loss_analysis import SegmentCondition
 from dwd.placement.rendezvous import Candidate
@@ -22,11 +22,14 @@ from dwd.storage.maintenance.loss_impact import (
     EXAMPLES,
     BadShards,
     ImpactSummary,
+    ShardLookup,
     ShardUsage,
-    brick_loss_classifier,
+    brick_impact,
     drain_classifier,
     expose,
     held_on,
+    segments_on,
+    shortfall_of,
     unplaceable_bytes,
 )
 from dwd.storage.metadata.read_views import QueryProgressCallback
@@ -81,8 +84,12 @@ def drain_cost(
     """Compute what draining a brick would move, and whether the other bricks can take it."""
     known = list(candidates)
     is_last = not any(candidate.weight > 0 and candidate.brick != brick for candidate in known)
-    shortfall = drain_shortfall(state.segments(b"S"), {brick}, known)
-    exposed = None if shortfall is None else expose(state, drain_classifier(brick, known), EXAMPLES, progress)
+    shortfall = shortfall_of(state, {brick}, known)
+    exposed = (
+        None
+        if shortfall is None
+        else expose(state, drain_classifier(brick, known), EXAMPLES, progress, among=segments_on(state, {brick}))
+    )
     held = held_on(state, progress).get(brick, ShardUsage())
     reweighted = [attrs.evolve(candidate, weight=0.0) if candidate.brick == brick else candidate for candidate in known]
     usable = _space_for_drain(spaces, brick, held)
@@ -110,13 +117,18 @@ def _space_for_drain(
 
 
 def loss_cost(
-    state: State, brick: BrickId, gone: Collection[BrickId], bad: BadShards, progress: QueryProgressCallback
+    state: State,
+    brick: BrickId,
+    gone: Collection[BrickId],
+    bad: BadShards,
+    verified: ShardLookup,
+    progress: QueryProgressCallback,
 ) -> LossCost:
     """Compute the impact of losing a brick on every segment that has a shard on it."""
     held = held_on(state, progress).get(brick, ShardUsage())
     return LossCost(
         held,
-        expose(state, brick_loss_classifier(brick, gone, bad), EXAMPLES, progress),
+        brick_impact(state, brick, gone, bad, verified, progress),
         awaited_on(state, brick, progress),
     )
 
@@ -181,7 +193,9 @@ def with_awaited(warning: str, awaited: int) -> str:
 def worst(exposed: ImpactSummary) -> str:
     """Summarize the impact on files, worst outcome first."""
     texts = (
-        f"{row.fate}: {row.files} files, {shown_bytes(row.bytes)}"
+        f"{row.fate}: "
+        + (f"{row.files} files" if row.files else f"{row.segments} segments")
+        + f", {shown_bytes(row.bytes)}"
         + (f" and data of {len(row.snapshots)} snapshots" if row.snapshots else "")
         for row in exposed.rows
     )

@@ -6,7 +6,7 @@ All checks run before anything changes, and repeating a command completes it aft
 
 import math
 import os
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
@@ -18,13 +18,13 @@ from dwd.model.buckets import is_bucket
 from dwd.model.errors import BadConfig, NothingToDo, NotSafe, Stalled
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, LogIndex, NodeId
-from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState, Domain, default_domain, parse_domain
 from dwd.model.units import NS_PER_S
 from dwd.placement.balance import MovePlan, plan_balance
 from dwd.placement.rendezvous import Candidate
-from dwd.placement.usage import holdings
+from dwd.placement.usage import BrickUsage
 from dwd.ports import BrickSpace
+from dwd.statemachine.cluster.holdings import holdings_of
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.weights import default_weights
@@ -32,7 +32,7 @@ from dwd.storage.maintenance.brick_checks import DrainCost, check_drain, drain_c
 from dwd.storage.maintenance.brick_registry import BrickRegistry
 from dwd.storage.maintenance.bucket_operations import add_bucket, bucket_drain_obstacle
 from dwd.storage.maintenance.eta import Rate
-from dwd.storage.maintenance.loss_impact import ShardUsage, held_on
+from dwd.storage.maintenance.loss_impact import ShardUsage, disk_usage, held_on
 from dwd.storage.maintenance.rebalance import Rebalancer
 from dwd.storage.metadata.read_views import QueryProgressCallback, ReadViews, ShowProgress
 from dwd.storage.segments.diagnosis import candidates
@@ -43,7 +43,6 @@ _WEIGHT_MAX: Final = 1e9  # the minimum is its reciprocal, because placement div
 _POLL_S: Final = 0.5
 _STALLED_S: Final = 150.0  # long enough for two rebalancer retries
 _POLL_SHARE: Final = 10  # the poll interval is at least this multiple of the time a count takes
-_BALANCE_MOVES_MAX: Final = 10_000  # moves planned for an estimate; the rest appear only in its totals
 
 
 @attrs.define(eq=False)
@@ -279,12 +278,9 @@ class BrickOperations:
     async def _plan_balance(self, known: Collection[Candidate], show: ShowProgress | None = None) -> MovePlan:
         is_migrating = self.register.bricks.in_service.bucket is not None
 
-        def on_disks(state: State) -> Iterable[Segment]:
-            return () if is_migrating else (segment for segment in state.segments(b"S") if not segment.in_bucket)
-
-        def plan(state: State, _: QueryProgressCallback) -> MovePlan:
-            held = holdings(on_disks(state))
-            return plan_balance(on_disks(state), held, known, _BALANCE_MOVES_MAX)
+        def plan(state: State, progress: QueryProgressCallback) -> MovePlan:
+            held = BrickUsage({}, 0) if is_migrating else disk_usage(holdings_of(state, progress))
+            return plan_balance((), held, known, 0)
 
         return await self.snapshots.request(plan, show)
 

@@ -21,24 +21,23 @@ from dwd.model.errors import BadConfig, NamespaceRefusal, Overloaded, UnknownBri
 from dwd.model.escaping import shown_name
 from dwd.model.ids import BrickId, brick_range
 from dwd.model.topology import BrickAdminState, Level, parse_domain
-from dwd.placement.usage import shard_bytes
 from dwd.ports import Brick
+from dwd.statemachine.cluster.holdings import file_bytes
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.bricks.conditions import Condition
+from dwd.storage.maintenance.indexing import count_holdings
 from dwd.storage.maintenance.loss_impact import ShardUsage
 from dwd.storage.maintenance.other_groups import Holdings, OtherGroups
 from dwd.storage.metadata.cas_retry import put
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.shield import finishing
-from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.wire.admin.bricks import BrickAdminStateName, ConditionName
 
 _POLL_S: Final = 0.05
 _REPLY_TIMEOUT_S: Final = 5.0  # timeout for resolving a path
-_CHUNK: Final = 256  # segments counted between yields
 _ADMIN_STATE_NAMES: Final[dict[BrickAdminState, BrickAdminStateName]] = {
     BrickAdminState.ACTIVE: "active",
     BrickAdminState.DRAINING: "draining",
@@ -201,15 +200,8 @@ class BrickRegistry:
 
     async def held(self, brick_id: BrickId) -> ShardUsage:
         """Count the shards and bytes that the segment records place on a brick."""
-        shards = size = 0
-        slicer = TimeSlicer()
-        for seen, segment in enumerate(self.metadata.state.segments(b"S"), 1):
-            count = segment.bricks.count(brick_id)
-            shards += count
-            size += count * shard_bytes(segment)
-            if seen % _CHUNK == 0:
-                await slicer.pause()
-        return ShardUsage(shards, size)
+        record = (await count_holdings(self.metadata.state)).on(brick_id)
+        return ShardUsage(record.segments, file_bytes(record))
 
     async def held_in_volume(self, brick_id: BrickId) -> tuple[ShardUsage, str]:
         """Return what all groups have on a brick, and why that is incomplete, if it is."""

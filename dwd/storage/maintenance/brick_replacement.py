@@ -41,6 +41,7 @@ from dwd.wire.admin.protocol import Progress
 
 _WRITES_S_MAX: Final = 30.0  # the operation is refused if in-flight writes take longer
 _POLL_S: Final = 0.5
+_POLL_SHARE: Final = 10  # the poll interval is at least this multiple of the time a count takes
 _IDLE_S_MAX: Final = 30.0  # healing counts as stalled after being idle for this long
 
 
@@ -143,9 +144,12 @@ class BrickReplacer:
         """Wait until a brick has all its recorded shards. Raises Stalled if it goes offline or healing stalls."""
         idle_since, most_present = trio.current_time(), 0
         while (brick := self.register.bricks.find(brick_id)) is not None:
-            present, (held, gap) = 0, await self.register.held_in_volume(brick_id)
-            async for batch in shards_on(brick):
-                present += len(batch)
+            began, (held, gap) = trio.current_time(), await self.register.held_in_volume(brick_id)
+            queued = (await self.healer.bad_shards()).count_on(brick_id)
+            if queued and not self.register.others.exist:
+                present = held.shards - queued
+            else:  # the leader has yet to notice the brick, or is done; other groups have their own queues
+                present = sum([len(batch) async for batch in shards_on(brick)])
             show(Progress(min(present, held.shards), held.shards, "shards", f"on brick {brick_id}"))
             healing = self.healer.status()
             if present >= held.shards and not gap:
@@ -156,7 +160,7 @@ class BrickReplacer:
                 reason = gap or healing.problem or "too few of their other shards can be read"
                 lacking = "some" if gap else held.shards - present
                 raise Stalled(f"brick {brick_id} was replaced but still lacks {lacking} shards: {reason}")
-            await trio.sleep(_POLL_S)
+            await trio.sleep(max(_POLL_S, _POLL_SHARE * (trio.current_time() - began)))
         raise Stalled(f"brick {brick_id} went offline during its rebuild: {self.register.evidence(brick_id)}")
 
     async def remove(self, brick_id: BrickId, *, force: bool, dry_run: bool) -> BrickReport:
@@ -204,11 +208,12 @@ class BrickReplacer:
         """Return the impact of losing a brick on this group's segments."""
         await confirm(self.register.bricks, but={brick_id})
         absent = self.register.absent()
-        suspects = SuspectShards(self.healer.bad_shards(), {brick_id, *absent})
+        bad = await self.healer.bad_shards()
+        suspects = SuspectShards(bad, {brick_id, *absent})
 
         async def assess() -> LossCost:
             return await self.snapshots.request(
-                lambda state, progress: loss_cost(state, brick_id, absent, suspects.bad, progress)
+                lambda state, progress: loss_cost(state, brick_id, absent, bad, suspects.bad, progress)
             )
 
         cost = await assess()

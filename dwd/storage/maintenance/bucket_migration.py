@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from typing import Final
 
 import attrs
@@ -27,10 +26,13 @@ from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
 from dwd.placement.rendezvous import ShardPlacer
 from dwd.placement.usage import shard_bytes
+from dwd.statemachine.cluster.holdings import chunks_on, file_bytes
+from dwd.statemachine.schema.brick_index import ANY_BRICK
 from dwd.statemachine.schema.commands import ReencodeSegment
 from dwd.storage.consensus.leader_term import still_holds
 from dwd.storage.maintenance.compaction import Compactor
 from dwd.storage.maintenance.core.conversion_plan import plan_upgrade
+from dwd.storage.maintenance.indexing import count_holdings
 from dwd.storage.maintenance.segment_locks import SegmentLocks
 from dwd.storage.maintenance.throttle import BackgroundThrottle
 from dwd.storage.metadata.metadata import Metadata
@@ -40,7 +42,6 @@ from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.system.runtime.waiting import Backoff
 
-_CHUNK: Final = 64  # segments examined between yields
 _CONCURRENCY: Final = 4  # segments in memory at a time
 _RECHECK_S: Final = 1.0  # first pause between passes, which catch writes that were in flight; it then doubles
 _RETRY_S: Final = 10.0  # longest pause while segments remain
@@ -143,20 +144,23 @@ class BucketMigrator:
             backoff.reset()
         await trio.sleep(scan_s)
 
-    def _chunks(self, direction: Direction) -> Iterator[list[Segment]]:
-        found = self._metadata.state.segments(b"S")
-        while direction == self._direction() and (chunk := list(islice(found, _CHUNK))):
-            yield list(filter(direction.moves, chunk))
+    def _chunks(self, backlog: Backlog) -> Iterator[list[Segment]]:
+        for chunk in chunks_on(self._metadata.state, set(backlog.by_brick)):
+            if backlog.direction != self._direction():
+                return
+            yield list(filter(backlog.direction.moves, chunk))
 
     async def _count(self) -> Backlog | None:
         direction = self._direction()
         if direction is None:
             return None
-        backlog, slicer = Backlog(direction), TimeSlicer()
-        for chunk in self._chunks(direction):
-            for segment in chunk:
-                backlog.count(segment, 1)
-            await slicer.pause()
+        backlog = Backlog(direction)
+        for (layout, brick), record in (await count_holdings(self._metadata.state)).by_set.items():
+            if layout.in_bucket != direction.to_bucket and brick == ANY_BRICK:
+                backlog.segments += record.segments
+                backlog.bytes += record.stored_bytes
+            elif layout.in_bucket != direction.to_bucket and brick > NO_BRICK:
+                backlog.by_brick[brick] += file_bytes(record)
         return backlog
 
     async def _pass(self, backlog: Backlog, removals: trio.Nursery) -> None:
@@ -178,7 +182,7 @@ class BucketMigrator:
                 backlog.count(segment, -1)
                 self.bytes_moved += segment.stored_length
 
-        for chunk in self._chunks(direction):
+        for chunk in self._chunks(backlog):
             await for_each(chunk, _CONCURRENCY, move)
             await slicer.pause()
 

@@ -13,10 +13,11 @@ from dwd.model.errors import BadConfig, NamespaceRefusal, NothingToDo, NotSafe, 
 from dwd.model.ids import BrickId
 from dwd.model.protection import Protection
 from dwd.placement.capacity import capacity
+from dwd.statemachine.cluster.holdings import holdings_of
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.buckets import Buckets
 from dwd.storage.maintenance.brick_registry import BrickRegistry
-from dwd.storage.metadata.read_views import PROGRESS_INTERVAL_ROWS, QueryProgressCallback, ReadViews
+from dwd.storage.metadata.read_views import QueryProgressCallback, ReadViews
 
 
 @attrs.frozen
@@ -109,9 +110,7 @@ async def _volume_bytes(register: BrickRegistry, views: ReadViews, *, in_bucket:
 def bytes_by_mode(state: State, progress: QueryProgressCallback, *, in_bucket: bool) -> Counter[Protection]:
     """Return the size of a group's data in the bucket or on the disks, by its intended protection."""
     sizes: Counter[Protection] = Counter()
-    for done, segment in enumerate(state.segments(b"S")):
-        if done % PROGRESS_INTERVAL_ROWS == 0:
-            progress(done)
-        if segment.in_bucket == in_bucket:
-            sizes[segment.meant] += segment.stored_length
+    for layout, record in holdings_of(state, progress).by_layout.items():
+        if layout.in_bucket == in_bucket:
+            sizes[layout.meant] += record.stored_bytes
     return sizes

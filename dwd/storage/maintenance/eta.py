@@ -26,7 +26,7 @@ class Rate:
 
 def rate(throttle: BackgroundThrottle, healer: Healer) -> Rate:
     """Return the rate to use for estimates."""
-    budget = throttle.status().bytes_per_s
+    budget = throttle.budget.bytes_per_s and throttle.budget.bytes_per_s / throttle.sharers()
     if budget:
         return Rate(budget, "budget")
     healing = healer.status()

@@ -26,7 +26,8 @@ from dwd.statemachine.schema.store import Store
 from dwd.storage.bricks.inventory import shards_on
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.maintenance.core.metadata_check import MetadataCheckResult, survey
-from dwd.storage.maintenance.gc import GarbageCollector, ShardFile
+from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.maintenance.shard_queues import ShardFile
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.wire.admin.protocol import Progress
@@ -164,7 +165,7 @@ class Fsck:
 
     async def run(self, show: _ShowProgress, *, read_bytes: bool) -> FsckReport:
         """Check the whole volume. Without `read_bytes`, shards are checked for presence but not read in full."""
-        await self._garbage.swept.wait()
+        await self._garbage.sweeper.swept.wait()
         await self._consensus.flush()
         findings = Findings()
         for problem in await trio.to_thread.run_sync(self._store.quick_check):
@@ -274,7 +275,9 @@ class Fsck:
                     "warning",
                     subject,
                     "no segment record references it on this brick",
-                    "see DWFS_UNKNOWN_SHARDS" if brick in self._garbage.kept_unknown() else "the next sweep removes it",
+                    "see DWFS_UNKNOWN_SHARDS"
+                    if brick in self._garbage.sweeper.kept_unknown()
+                    else "the next sweep removes it",
                 )
 
     async def _unreferenced(self, brick: BrickId) -> list[ShardFile]:
@@ -290,6 +293,6 @@ class Fsck:
         async for batch in shards_on(online_brick):
             for file in (ShardFile(brick, *shard) for shard in batch):
                 wanted = file in among if among is not None else len(found) < _UNREFERENCED_MAX
-                if wanted and self._garbage.is_collectable(file):
+                if wanted and self._garbage.sweeper.strays.is_collectable(file):
                     found.add(file)
         return found

@@ -2,16 +2,19 @@
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Literal
+from typing import Final, Literal
 
 import attrs
 
 from dwd.model.ids import SegmentId
+from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.placement.repair import Repair
 from dwd.placement.usage import shard_bytes
 from dwd.storage.maintenance.read_repair import ReadRepairStatus
 from dwd.storage.segments.diagnosis import FALLBACK, Diagnosis
+
+_RATE_WINDOW_S: Final = 300.0  # of earlier rounds, in the measured rate
 
 
 @attrs.frozen
@@ -29,7 +32,7 @@ class HealingStatus:
     no_brick: int  # shards without a target brick
     failed: int  # attempts in this round that failed on a brick fault or lack of space
     bytes_left: int  # to be written
-    bytes_per_s: float  # write rate of this round
+    bytes_per_s: float  # the recent write rate
     shards_rebuilt: int
     bytes_rebuilt: int
     resynced: int  # shards found on bricks that came back online
@@ -64,15 +67,14 @@ class HealingCounters:
     lost: int = 0
     at_fallback: int = 0
     concentrated: int = 0
-    too_few_bricks: int = 0  # fallback segments for which nothing stronger fits; the rest changed or were deleted
+    too_few_bricks: int = 0  # fallback segments for which nothing stronger fits
     leaving: int = 0
     offline: int = 0
     no_brick: int = 0
     blocked: int = 0
     margin: int | None = None
     failed: int = 0
-    absent: int = 0  # missing shards known only from inventories, which must be kept for another round
-    has_unlisted_brick: bool = False  # it may lack shards
+    is_uncertain: bool = False  # a brick may lack shards that are not counted
     problem: str = ""
     bytes_left: int = 0
     bytes_to_move: int = 0  # read and written
@@ -80,25 +82,44 @@ class HealingCounters:
     done: int = 0  # repairs and rewritten segments
     degraded_since: float | None = None
 
-    def add(self, diagnosis: Diagnosis) -> None:
-        """Count one diagnosed segment."""
+    def follow(self, earlier: "HealingCounters") -> None:
+        """Continue the measurements of the previous round."""
+        if self.degraded:
+            self.degraded_since = self.started if earlier.degraded_since is None else earlier.degraded_since
+        if self.bytes_left and earlier.bytes_left:
+            seconds = max(0.001, self.started - earlier.started)
+            self.started -= min(seconds, _RATE_WINDOW_S)
+            self.bytes_done = round(earlier.bytes_done * min(1.0, _RATE_WINDOW_S / seconds))
+
+    def add(self, diagnosis: Diagnosis, count: int = 1, size: int = 0) -> None:
+        """Count a diagnosed segment, or `count` like it whose shards have the mean size `size`."""
         segment = diagnosis.segment
         if diagnosis.is_degraded:
-            self.degraded += 1
-            self.by_margin[max(-1, diagnosis.margin)] += 1
-        if diagnosis.is_degraded or segment.is_fallback:
-            self.margin = diagnosis.margin if self.margin is None else min(self.margin, diagnosis.margin)
-        self.lost += diagnosis.is_lost
-        self.leaving += bool(diagnosis.leaving) and not diagnosis.is_degraded
-        self.at_fallback += segment.is_fallback
-        self.concentrated += diagnosis.is_concentrated
-        self.offline += bool(diagnosis.offline) and not diagnosis.gone and not diagnosis.suspects
+            self.degraded += count
+            self.by_margin[max(-1, diagnosis.margin)] += count
+            self._note_margin(diagnosis.margin)
+        self.lost += count * diagnosis.is_lost
+        self.leaving += count * (bool(diagnosis.leaving) and not diagnosis.is_degraded)
+        self.concentrated += count * diagnosis.is_concentrated
+        self.offline += count * (bool(diagnosis.offline) and not diagnosis.gone and not diagnosis.suspects)
         if diagnosis.needs_work:
-            self.by_urgency[diagnosis.urgency] += 1
-            if segment.is_fallback:
-                self.by_urgency[FALLBACK] += 1
-            self.bytes_left += len(diagnosis.bad) * shard_bytes(segment)
-            self.bytes_to_move += (segment.protection.k + len(diagnosis.bad)) * shard_bytes(segment)
+            self.by_urgency[diagnosis.urgency] += count
+        if diagnosis.needs_work and diagnosis.bad:
+            total = count * (size or shard_bytes(segment))
+            self.bytes_left += len(diagnosis.bad) * total
+            self.bytes_to_move += (segment.protection.k + len(diagnosis.bad)) * total
+
+    def add_fallbacks(self, protection: Protection, count: int, *, is_improvable: bool) -> None:
+        """Count the segments of one fallback layout."""
+        self.at_fallback += count
+        self._note_margin(protection.m)
+        if is_improvable:
+            self.by_urgency[FALLBACK] += count
+        else:
+            self.too_few_bricks += count
+
+    def _note_margin(self, margin: int) -> None:
+        self.margin = margin if self.margin is None else min(self.margin, margin)
 
     def note_done(self, repair: Repair) -> None:
         """Record a completed repair."""
@@ -121,9 +142,9 @@ class HealingCounters:
     @property
     def is_unfinished(self) -> bool:
         """Whether another round should follow soon."""
-        is_waiting = self.no_brick or self.failed or self.degraded or self.concentrated or self.has_unlisted_brick
+        is_waiting = self.no_brick or self.failed or self.degraded or self.concentrated or self.is_uncertain
         return bool(is_waiting or self.at_fallback > self.too_few_bricks)
 
     def bytes_per_s(self, now: float) -> float:
-        """Return the write rate of this round."""
+        """Return the recent write rate."""
         return self.bytes_done / max(now - self.started, 0.001)

@@ -26,7 +26,7 @@ from dwd.storage.bricks.reprobe import confirm
 from dwd.storage.maintenance.brick_registry import BrickRegistry
 from dwd.storage.maintenance.eta import Rate
 from dwd.storage.maintenance.healing import Healer
-from dwd.storage.maintenance.loss_impact import BadShards, classify_as_unreadable, expose, loss_classifier
+from dwd.storage.maintenance.loss_impact import BadShards, affected_by, classify_as_unreadable, expose, loss_classifier
 from dwd.storage.metadata.read_views import PROGRESS_INTERVAL_ROWS, QueryProgressCallback, ReadViews, ShowProgress
 from dwd.storage.segments.diagnosis import candidates
 from dwd.wire.admin.protection import BrickShare, SegmentPlacementRow, WhatIfReport, WhereReport
@@ -147,7 +147,9 @@ class PlacementReports:
     async def where(self, path: str, limit: int, show: ShowProgress) -> WhereReport:
         """Report where the data of a file or directory tree is stored. Raises NamespaceRefusal."""
         name = volume_path(path)
-        found = _PathTotals(self.register.absent(), self.healer.bad_shards(), limit, self.register.segments.protection)
+        found = _PathTotals(
+            self.register.absent(), await self.healer.bad_shards(), limit, self.register.segments.protection
+        )
         top = await self.snapshots.request(lambda state, progress: gather(state, name, found, progress), show)
         return WhereReport(
             path=path,
@@ -183,7 +185,8 @@ class PlacementReports:
         gone = lost | self.register.absent()
         inline = self._metadata_outcome(names)
         lacks_quorum = inline is SegmentCondition.UNREADABLE
-        judge = classify_as_unreadable if lacks_quorum else loss_classifier(gone, self.healer.bad_shards())
+        bad = await self.healer.bad_shards()
+        judge = classify_as_unreadable if lacks_quorum else loss_classifier(gone, bad)
         remaining = [
             candidate
             for candidate in candidates(self.register.bricks, within_reserve=True)
@@ -192,7 +195,16 @@ class PlacementReports:
         # healing may use the reserve
         targets = TargetSelector(remaining, FreeSpacePolicy(remaining, self.register.bricks.spaces()))
         found = await self.snapshots.request(
-            lambda state, progress: expose(state, judge, limit, progress, targets, inline), show
+            lambda state, progress: expose(
+                state,
+                judge,
+                limit,
+                progress,
+                targets,
+                inline,
+                among=None if lacks_quorum else affected_by(state, gone, bad),
+            ),
+            show,
         )
         rate = self.rate()
         return WhatIfReport(
@@ -200,6 +212,7 @@ class PlacementReports:
             missing_now=tuple(sorted(missing_now)),
             files=found.files,
             bytes=found.bytes,
+            totals_estimated=found.totals_estimated,
             exposed=found.rows,
             rebuild_bytes=found.rebuild_bytes,
             rate=round(rate.bytes_per_s),

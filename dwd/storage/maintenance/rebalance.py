@@ -1,18 +1,17 @@
 """Draining and rebalancing: moving intact shards off draining bricks and off bricks above their share.
 
-Segments are scanned in chunks, each planned against the bricks' current usage. Memory use therefore does not grow with
+The segments of those bricks are read in chunks, each planned against the current usage, so memory does not grow with
 the backlog, and a changed admin state or weight takes effect at the next chunk. No progress is persisted, because the
-records show what remains to be done.
+brick index shows what remains to be done.
 
 The healer handles shards on lost or ejected bricks. A brick that returns after the healer's grace period is as empty as
-a new one, and triggers a rebalance. Data written while a failure domain was offline is spread too narrowly, and no
-record marks it, so every round searches for it.
+a new one, and triggers a rebalance. Data written while a failure domain was offline is spread too narrowly;
+`dwd.storage.maintenance.crowding` finds it.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import islice
 from math import inf
 from types import MappingProxyType
 from typing import Final
@@ -24,27 +23,29 @@ from dwd.model.buckets import is_bucket
 from dwd.model.ids import BrickId
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState
-from dwd.placement.balance import Move, plan_balance, plan_drain, plan_spread
+from dwd.placement.balance import Move, overfull, plan_balance, plan_drain, plan_spread
 from dwd.placement.rendezvous import ShardPlacer
-from dwd.placement.usage import BrickUsage, holdings, shard_bytes
+from dwd.placement.usage import BrickUsage, shard_bytes
+from dwd.statemachine.cluster.holdings import chunks_of, chunks_on, file_bytes
 from dwd.storage.maintenance.bucket_migration import BucketMigrator
+from dwd.storage.maintenance.crowding import CrowdedSegments
 from dwd.storage.maintenance.healing import GRACE_S
-from dwd.storage.maintenance.shard_migration import ShardMigrator
+from dwd.storage.maintenance.indexing import count_holdings
+from dwd.storage.maintenance.loss_impact import disk_usage
+from dwd.storage.maintenance.shard_migration import MigrationOutcome, ShardMigrator
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.diagnosis import candidates
-from dwd.storage.segments.rebuild_batch import Rebuild
+from dwd.storage.segments.rebuilder import Rebuild
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.background import run_loop
-from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.system.runtime.waiting import Wakeup
 
-_CHUNK: Final = 64  # segments examined between yields
-_CONCURRENCY: Final = 2  # batches moved concurrently; few, because no data is at risk
 _RETRY_S: Final = 60.0  # retry delay after a brick failed or was full
 _PERIOD_S: Final = 600.0
 _SPACE_POLL_S: Final = 15.0  # no event announces that a full brick has space again
 _IN_FLIGHT_S: Final = 30.0  # time after a brick's return by which all nodes have seen it and committed older writes
+_TOLERANCE: Final = 0.01  # of its share, by which a brick may differ before anything moves
 _BALANCE_WALKS_MAX: Final = 3  # further scans would gain too little
 
 
@@ -66,6 +67,7 @@ class Rebalancer:
         metadata: Metadata,
         segments: Segments,
         migration: ShardMigrator,
+        crowding: CrowdedSegments,
         *,
         grace_s: float = GRACE_S,
         migrator: BucketMigrator | None = None,
@@ -75,6 +77,7 @@ class Rebalancer:
         self._segments = segments
         self._bricks = segments.brick_set
         self._migration = migration
+        self._crowding = crowding
         self._grace_s = grace_s
         self._migrator = migrator
         self._draining: Counter[BrickId] = Counter()
@@ -108,7 +111,12 @@ class Rebalancer:
             nursery.start_soon(self._fill_returned)
             nursery.start_soon(run_loop, "rebalance-records", self._follow_records)
             nursery.start_soon(self._follow_writable)
+            nursery.start_soon(run_loop, "rebalance-spread", self._follow_crowding)
             await run_loop("rebalance", self._round)
+
+    async def _follow_crowding(self) -> None:
+        await self._crowding.grown.wait()
+        self.wake()
 
     async def _round(self) -> None:
         self._woken.clear()
@@ -116,7 +124,7 @@ class Rebalancer:
         await self.drain()
         if not self._balance_wanted:  # a rebalance starts by spreading anyway
             await self._spread()
-        while self._balance_wanted:
+        else:
             self._balance_wanted = False
             await self.rebalance()
         await self._woken.wait(_RETRY_S if self._failed else _PERIOD_S)
@@ -168,12 +176,6 @@ class Rebalancer:
     def _writable(self) -> set[BrickId]:
         return {candidate.brick for candidate in self._bricks.writable(within_reserve=True)}
 
-    def _chunks(self) -> Iterator[list[Segment]]:
-        """Yield the segments on disks, but none while a bucket is in service, because they all move there."""
-        found = self._metadata.state.segments(b"S")
-        while self._bricks.in_service.bucket is None and (chunk := list(islice(found, _CHUNK))):
-            yield [segment for segment in chunk if not segment.in_bucket]
-
     def _leaving(self) -> Collection[BrickId]:
         """Return the draining disks that are readable."""
         online_disks = {number for number in self._segments.bricks if not is_bucket(number)}
@@ -185,32 +187,21 @@ class Rebalancer:
 
     async def drain(self) -> None:
         """Empty the draining bricks as far as free space elsewhere allows."""
-        leaving = self._leaving()
-        self._draining = await self._held_by(leaving)
-        slicer = TimeSlicer()
-        for chunk in self._chunks():
-            leaving = self._leaving()
-            for brick in self._draining.keys() - leaving:
-                del self._draining[brick]
-            if not leaving:
-                return
-            targets = candidates(self._bricks, within_reserve=True)
-            moves = plan_drain(chunk, leaving, targets, len(chunk)).moves
-            await for_each(self._migration.batches(moves), _CONCURRENCY, self._drain_some)
-            await slicer.pause()
+        if not (leaving := self._leaving()) or self._bricks.in_service.bucket is not None:
+            self._draining = Counter(dict.fromkeys(leaving, 0))
+            return
+        holdings = await count_holdings(self._metadata.state)
+        self._draining = Counter({brick: file_bytes(holdings.on(brick)) for brick in leaving})
 
-    async def _held_by(self, leaving: Collection[BrickId]) -> Counter[BrickId]:
-        held: Counter[BrickId] = Counter(dict.fromkeys(leaving, 0))
-        if leaving:
-            counted = await self._count()
-            held.update({brick: counted.by_brick.get(brick, 0) for brick in leaving})
-        return held
+        def plan(chunk: list[Segment]) -> Sequence[Move] | None:
+            if self._leaving() != leaving:
+                self.wake()
+                return None
+            return plan_drain(chunk, leaving, candidates(self._bricks, within_reserve=True), len(chunk)).moves
 
-    async def _drain_some(self, moves: Sequence[Move]) -> None:
-        for move in await self._perform(moves):
-            for _, source, _ in move.shards:
-                if source in self._draining:
-                    self._draining[source] = max(0, self._draining[source] - shard_bytes(move.segment))
+        await self._move(chunks_on(self._metadata.state, leaving), plan)
+        for brick in self._draining.keys() - self._leaving():
+            del self._draining[brick]
 
     async def rebalance(self) -> None:
         """Spread the segments that are concentrated in one failure domain, then balance the bricks."""
@@ -221,59 +212,65 @@ class Rebalancer:
         self._balance_left = 0
 
     async def _spread(self) -> None:
-        placer = ShardPlacer(self._bricks.writable(within_reserve=True))
+        placer, state, leaving = (
+            ShardPlacer(self._bricks.writable(within_reserve=True)),
+            self._metadata.state,
+            self._leaving(),
+        )
         if placer.domains in {1, placer.bricks}:
-            return  # nothing could move, so a single-node volume skips the scan
-        slicer = TimeSlicer()
-        for chunk in self._chunks():
-            moves = plan_spread(chunk, candidates(self._bricks, within_reserve=True))
-            await for_each(self._migration.batches(moves), _CONCURRENCY, self._spread_some)
-            await slicer.pause()
+            return  # nothing could move
+        await self._crowding.update(await count_holdings(state))
 
-    async def _spread_some(self, moves: Sequence[Move]) -> None:
-        await self._perform(moves)
+        def plan(chunk: list[Segment]) -> Sequence[Move] | None:
+            is_overtaken = self._leaving() != leaving
+            return None if is_overtaken else plan_spread(chunk, candidates(self._bricks, within_reserve=True))
+
+        runs = self._crowding.by_run.items()
+        await self._move((chunk for run, found in runs for chunk in chunks_of(state, run, found.crowded)), plan)
 
     async def _balance_once(self) -> int:
-        """Run one balancing scan and return the bytes moved."""
-        counted = await self._count()
-        held, before = Counter(counted.by_brick), self._moved
+        """Walk once through the segments of the bricks above their share, and return the bytes moved."""
+        counted, leaving = disk_usage(await count_holdings(self._metadata.state)), self._leaving()
+        held, before = Counter(counted.by_brick), self._moved  # as it will be once the planned moves are done
 
-        async def move_some(moves: Sequence[Move]) -> None:
-            for move in await self._perform(moves):
+        def plan(chunk: list[Segment]) -> Sequence[Move] | None:
+            if self._leaving() != leaving:  # a drain goes first
+                self.balance()
+            usage, targets = BrickUsage(held, counted.of_one), candidates(self._bricks, within_reserve=False)
+            if self._balance_wanted or not overfull(usage, targets, _TOLERANCE / 2):
+                return None
+            planned = plan_balance(chunk, usage, targets, len(chunk))
+            self._balance_left = planned.least
+            for move in planned.moves:
                 for _, source, target in move.shards:
                     held[source] -= shard_bytes(move.segment)
                     held[target] += shard_bytes(move.segment)
+            return planned.moves
 
-        slicer = TimeSlicer()
-        for chunk in self._chunks():
-            targets = candidates(self._bricks, within_reserve=False)
-            plan = plan_balance(chunk, BrickUsage(held, counted.of_one), targets, len(chunk))
-            self._balance_left = plan.least
-            if not plan.least or self._balance_wanted:
-                break
-            await for_each(self._migration.batches(plan.moves), _CONCURRENCY, move_some)
-            await slicer.pause()
+        sources = overfull(counted, candidates(self._bricks, within_reserve=False), _TOLERANCE)
+        await self._move(chunks_on(self._metadata.state, sources), plan)
         return self._moved - before
 
-    async def _count(self) -> BrickUsage:
-        held: Counter[BrickId] = Counter()
-        of_one, slicer = 0, TimeSlicer()
-        for chunk in self._chunks():
-            counted = holdings(chunk)
-            held.update(counted.by_brick)
-            of_one += counted.of_one
-            await slicer.pause()
-        return BrickUsage(held, of_one)
+    async def _move(
+        self, chunks: Iterator[list[Segment]], plan: Callable[[list[Segment]], Sequence[Move] | None]
+    ) -> None:
+        """Perform the moves for each chunk, until `plan` returns None or a bucket takes all data."""
+        slicer = TimeSlicer()
+        async with self._migration.pipeline() as pipeline:
+            for chunk in chunks:
+                if self._bricks.in_service.bucket is not None or (moves := plan(chunk)) is None:
+                    return
+                await slicer.pause()
+                for move in moves:
+                    rebuild = Rebuild(move.segment, {index: target for index, _, target in move.shards})
+                    await pipeline.submit(rebuild, partial(self._note_outcome, move))
+                slicer = TimeSlicer() if moves else slicer  # or it would be charged for the work of the pipeline
 
-    async def _perform(self, moves: Sequence[Move]) -> list[Move]:
-        """Perform the moves and return those that succeeded."""
-        planned = [Rebuild(move.segment, {index: target for index, _, target in move.shards}) for move in moves]
-        done: list[Move] = []
-        for move, outcome in zip(moves, await self._migration.perform_all(planned), strict=True):
-            if outcome is True:
-                self._moved += move.bytes
-                done.append(move)
-            elif outcome is not False:
-                self._failed = True
-                self._problem = str(outcome)
-        return done
+    def _note_outcome(self, move: Move, outcome: MigrationOutcome) -> None:
+        if outcome is True:
+            self._moved += move.bytes
+            for source in self._draining.keys() & {source for _, source, _ in move.shards}:
+                self._draining[source] = max(0, self._draining[source] - shard_bytes(move.segment))
+        else:
+            self._failed = True
+            self._problem = self._problem if outcome is False else str(outcome)

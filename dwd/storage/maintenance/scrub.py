@@ -1,8 +1,8 @@
 """Scrub: reading every shard within a set period, so that damage is found while it can be repaired.
 
-The pace is derived from the remaining bytes and time, to minimize the impact on other work. Damage is reported to the
-healer, not repaired here. Progress survives a restart. A pass ends by verifying the metadata mirrors and superblocks on
-the bricks. Checking the metadata's consistency is left to fsck.
+The leader starts a pass, and every node reads its own bricks (`dwd.storage.maintenance.brick_scrub`). The leader adds
+up their progress, and follows the slowest through the segment records to convert data that has the wrong protection.
+A pass ends by verifying the metadata mirrors and superblocks on the bricks. Checking the metadata is left to fsck.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -11,30 +11,32 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.model.ids import SegmentId
-from dwd.model.segment import Segment
+from dwd.model.buckets import is_bucket
+from dwd.model.errors import Overloaded, Unreachable
+from dwd.model.ids import BrickId, SegmentId
 from dwd.model.units import DAY_S, NS_PER_S
 from dwd.ports import WallClock
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.cluster.holdings import Holdings
+from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import RecordScrub
 from dwd.statemachine.schema.records import ScrubRecord
+from dwd.storage.maintenance.brick_scrub import PAUSE_S_MAX, PERIOD_FRACTION, SAVE_S, BrickProgress, BrickScrubs
+from dwd.storage.maintenance.brick_throttle import BrickThrottle
 from dwd.storage.maintenance.convert_mixed import MixedSegmentConverter
-from dwd.storage.maintenance.throttle import BackgroundThrottle
+from dwd.storage.maintenance.custody import Custody
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.background import run_loop
-from dwd.system.runtime.waiting import Wakeup
+from dwd.system.runtime.time_slicing import TimeSlicer
 from dwd.wire.admin.protocol import Progress
 
 _BEGINNING: Final = SegmentId(0)
-_PERIOD_FRACTION: Final = 0.9  # fraction of the period after which a pass should be done and the next one starts
-_RECORD_INTERVAL_S: Final = 60.0
-_RECORD_INTERVAL_SEGMENTS: Final = 1000
-_CHUNK: Final = 64  # rows
-_PAUSE_S: Final = 3600.0  # maximum interval between two segments, and between recounts of the remaining bytes
-_OUTAGE_S: Final = 5.0  # poll interval while the bucket is offline
+_POLL_S: Final = 60.0
+_HURRIED_POLL_S: Final = 0.25
+_HURRIED_RECORD_S: Final = 60.0
+_STALLED_S: Final = 90.0  # then the leader scrubs a brick itself; longer than the timeout of a read
+_MEASURED_S: Final = 60.0  # a brick's rate says nothing before it has been read for this long
 _SHOW_S: Final = 0.5
-_MANUAL_CONCURRENCY: Final = 4  # segments read concurrently by a manually started pass
 
 
 @attrs.frozen
@@ -48,7 +50,7 @@ class ScrubStatus:
     segments: int
     bytes: int
     damaged: int  # shards, mirrors and superblocks
-    unread: int  # shards skipped on offline bricks since this node took over the pass
+    unread: int  # shards skipped on offline bricks
     bytes_left: int
     deadline: int  # ns since 1970; all data must be read by then
     margin_s: float  # seconds by which the pass would beat the deadline at its current pace
@@ -77,16 +79,17 @@ class _Pass:
 
 
 class Scrubber:
-    """The task that verifies the segments in id order."""
+    """The leader's task that conducts the passes."""
 
     def __init__(  # noqa: PLR0913 - keyword-only hooks
         self,
         metadata: Metadata,
         segments: Segments,
         mixed_converter: MixedSegmentConverter,
-        throttle: BackgroundThrottle,
+        throttle: BrickThrottle,
         clock: WallClock,
         *,
+        custody: Custody,
         period_s: float = 14 * DAY_S,
         bucket_period_s: float = 14 * DAY_S,
         after_pass: Sequence[Callable[[], Awaitable[int]]],
@@ -94,7 +97,6 @@ class Scrubber:
         self._metadata = metadata
         self._segments = segments
         self._mixed_converter = mixed_converter
-        self._throttle = throttle
         self._clock = clock
         self._disk_period_s = period_s
         self.bucket_period_s: Final = bucket_period_s  # applies while the volume has a bucket
@@ -102,12 +104,13 @@ class Scrubber:
         self.after_pass: Final = after_pass
         self._pass = _load(metadata.state.scrub())
         self._bytes_left = 0
-        self._counted: _Pass | None = None
-        self._counted_at = float("-inf")
+        self._needed_s = 0.0  # by the slowest brick, if it made no pauses
         self._is_manual = False
-        self._wake = Wakeup()
+        self.bricks: Final = BrickScrubs(metadata, segments, custody, throttle, clock, lambda: self._period_s)
+        self._wake = self.bricks.finished_one
         self._stepped = trio.Event()  # set and replaced after each step
-        self._last_recorded = (trio.current_time(), self._pass.segments)
+        self._recorded_at = trio.current_time()
+        self._moved_at: dict[BrickId, tuple[BrickProgress | None, float]] = {}
 
     def start(self) -> None:
         """Start a full pass now, as fast as the budget allows, unless such a pass is already running."""
@@ -129,16 +132,23 @@ class Scrubber:
         """Run scrub passes until cancelled, resuming from the recorded position."""
         if not self._is_manual:
             self._pass = _load(self._metadata.state.scrub())
-        await run_loop("scrub", self._step_when_due)
+            self._is_manual = not self._is_over and self.bricks.is_hurried(self._pass.started)
+        self.bricks.wakeup.set()
+        try:
+            await run_loop("scrub", self._step_when_due, retry_on=(Unreachable, Overloaded))
+        finally:
+            self.bricks.adopted.clear()
+            self._moved_at.clear()
 
     async def _step_when_due(self) -> None:
-        while not self._is_manual and self._is_over and self._seconds_to_next() > 0:
-            await self._pause(self._seconds_to_next())
+        while self._is_over and self._seconds_to_next() > 0:
+            await self._wake.wait(min(PAUSE_S_MAX, self._seconds_to_next()))
         if self._is_over:
             self._pass = _Pass(self._clock.now_ns())
-        if self._counted is not self._pass or trio.current_time() - self._counted_at > _PAUSE_S:
-            await self.count()
-        await self.step()
+        await self._step(self._pass)
+        self._stepped.set()
+        self._stepped = trio.Event()
+        await self._wake.wait(_HURRIED_POLL_S if self._is_manual else _POLL_S)
 
     @property
     def _period_s(self) -> float:
@@ -149,100 +159,84 @@ class Scrubber:
         return bool(self._pass.finished) or not self._pass.started
 
     def _seconds_to_next(self) -> float:
-        return _PERIOD_FRACTION * self._period_s - self._age_s()
+        return PERIOD_FRACTION * self._period_s - self.bricks.age_s(self._pass.started)
 
-    def _age_s(self) -> float:
-        """Return the age of the pass in seconds; never negative, even if the clock was set back."""
-        return max(0.0, (self._clock.now_ns() - self._pass.started) / NS_PER_S)
-
-    async def _pause(self, seconds: float) -> None:
-        self._wake.clear()
-        await self._wake.wait(min(seconds, _PAUSE_S))
-
-    async def count(self) -> None:
-        """Count the bytes left to scrub, yielding between chunks."""
-        self._counted, self._counted_at = self._pass, trio.current_time()
-        left, cursor = 0, self._pass.cursor
-        while chunk := self._after(cursor):
-            left += sum(map(_bytes_on_bricks, chunk))
-            cursor = chunk[-1].id
-            await trio.lowlevel.checkpoint()
-        self._bytes_left = left
-
-    def _after(self, cursor: SegmentId, rows: int = _CHUNK) -> list[Segment]:
-        start = keys.segment(SegmentId(cursor + 1))
-        found = self._metadata.state.store.range(start, keys.table(b"S")[1], rows)
-        return [records.SEGMENT.decode(raw) for _, raw in found]
-
-    async def step(self) -> None:
-        """Verify the next segments at the required pace, or finish the pass if none remain."""
-        current = self._pass
-        chunk = self._after(current.cursor, _MANUAL_CONCURRENCY if self._is_manual else 1)
-        if chunk:
-            await self._pace(chunk)
-            async with trio.open_nursery() as nursery:
-                for segment in chunk:
-                    nursery.start_soon(self._read, current, segment)
-            current.cursor = chunk[-1].id
-        else:
-            current.damaged += sum([await scrub() for scrub in self.after_pass])
-        if not chunk and current is self._pass:
-            current.finished = self._clock.now_ns()
-            self._is_manual = False
+    async def _step(self, current: _Pass) -> None:
+        """Follow the progress of the bricks, and finish the pass if none that is awaited remains."""
+        holdings, record = await self.bricks.holdings(current.started), self._metadata.state.scrub()
+        if holdings.total.segments and (record is None or record.started != current.started):
+            self.bricks.adopted.clear()
+            self._moved_at.clear()
+            if self._is_manual:
+                await self.bricks.mark_hurried(current.started)
+            await self._record(current)
+        progress = self.bricks.progress(current.started)
+        found = {brick: progress.get(brick) or BrickProgress(0, current.cursor) for brick in holdings.by_brick}
+        unfinished = {brick: position for brick, position in found.items() if not position.is_done}
+        self._add_up(current, progress, unfinished, holdings)
+        known = self._segments.brick_set.records()
+        if any(self._is_awaited(brick) for brick in unfinished if brick in known):
+            self._adopt_stalled({brick: progress.get(brick) for brick in unfinished})
+            await self._refit(current, min(unfinished[brick].cursor for brick in unfinished if brick in known))
+            if trio.current_time() - self._recorded_at >= (_HURRIED_RECORD_S if self._is_manual else SAVE_S):
+                await self._record(current)
+            return
+        current.unread += sum(max(1, holdings.on(b).segments - position.shards) for b, position in unfinished.items())
+        await self._refit(current, self._metadata.state.segments_end())
+        current.damaged += sum([await scrub() for scrub in self.after_pass])
         if current is self._pass:
-            await self._record_progress()
-        self._stepped.set()
-        self._stepped = trio.Event()
+            current.finished, self._is_manual = self._clock.now_ns(), False
+            await self._record(current)
 
-    async def _read(self, current: _Pass, segment: Segment) -> None:
-        online = self._segments.bricks
-        faults = self._bucket_faults(segment)
-        problems = await self._segments.verify(segment)  # also reports damage to the healer
-        now = self._metadata.state.find_segment(segment.id)
-        unread = sum(segment.bricks[index] not in online for index, _ in problems)
-        if self._bucket_faults(segment) != faults:
-            unread = len(problems)  # a failed request is not damage
-        if now is not None and now.bricks == segment.bricks:
-            current.damaged += len(problems) - unread
-            current.unread += unread
-            await self._mixed_converter.refit(now)
-        current.segments += 1
-        current.bytes += _bytes_on_bricks(segment) - unread * segment.protection.shard_length(segment.stored_length)
-        self._bytes_left = max(0, self._bytes_left - _bytes_on_bricks(segment))
-
-    def _bucket_faults(self, segment: Segment) -> int:
-        bricks = self._segments.brick_set
-        return bricks.faults(bricks.bucket) if bricks.bucket is not None and bricks.bucket in segment.bricks else 0
-
-    def _is_bucket_offline(self) -> bool:
-        bricks = self._segments.brick_set
-        return bricks.bucket is not None and bricks.find(bricks.bucket) is None
-
-    async def _pace(self, chunk: list[Segment]) -> None:
-        """Wait until the pace and the budget allow these segments to be read."""
-        length = sum(map(_bytes_on_bricks, chunk))
-        if not self._is_manual:
-            await self._pause(length / max(length / _PAUSE_S, self._bytes_per_s()))
-        while not self._is_manual and self._is_bucket_offline():  # what is skipped stays unread until the next pass
-            await self._pause(_OUTAGE_S)
-        await self._throttle.spend(length, sum(s.protection.width for s in chunk))
-
-    def _bytes_per_s(self) -> float:
-        """Return the rate needed to finish the pass on time."""
-        return self._bytes_left / max(1.0, _PERIOD_FRACTION * self._period_s - self._age_s())
-
-    async def _record_progress(self) -> None:
-        """Record progress in the log. This is infrequent, because a crash only causes some rereading."""
-        recorded_at, segments = self._last_recorded
-        now = trio.current_time()
-        due = (
-            now - recorded_at >= _RECORD_INTERVAL_S
-            or self._pass.segments - segments >= _RECORD_INTERVAL_SEGMENTS
-            or self._pass.finished
+    def _add_up(
+        self,
+        current: _Pass,
+        progress: dict[BrickId, BrickProgress],
+        unfinished: dict[BrickId, BrickProgress],
+        holdings: Holdings,
+    ) -> None:
+        current.bytes = max(current.bytes, sum(position.bytes for position in progress.values()))
+        current.damaged = max(current.damaged, sum(position.damaged for position in progress.values()))
+        current.unread = sum(position.unread for position in progress.values())
+        left = [(max(0, holdings.on(b).shard_bytes - position.bytes), position) for b, position in unfinished.items()]
+        self._bytes_left = sum(size for size, _ in left)
+        self._needed_s = max(
+            (size * found.busy_s / found.bytes for size, found in left if found.bytes and found.busy_s >= _MEASURED_S),
+            default=0.0,
         )
-        if due:
-            self._last_recorded = now, self._pass.segments
-            await self._metadata.perform(self._pass.note())
+
+    def _is_awaited(self, brick: BrickId) -> bool:
+        """Return whether the pass waits for a brick. It waits for an offline one only while there is time."""
+        if brick in self._segments.bricks or not self._segments.brick_set.condition(brick).is_seen:
+            return True
+        return not self._is_manual and (is_bucket(brick) or self._seconds_to_next() > 0)
+
+    def _adopt_stalled(self, progress: dict[BrickId, BrickProgress | None]) -> None:
+        """Take over the bricks that are online although their replica does not work, as with a full data disk."""
+        now = trio.current_time()
+        for brick, position in progress.items():
+            known, moved_at = self._moved_at.setdefault(brick, (position, now))
+            if known != position or brick not in self._segments.bricks:
+                self._moved_at[brick] = position, now
+            elif now - moved_at > (_STALLED_S if self._is_manual else 2 * PAUSE_S_MAX):
+                self.bricks.adopted.add(brick)
+
+    async def _refit(self, current: _Pass, last: SegmentId) -> None:
+        """Visit the segments up to `last`."""
+        state, slicer = self._metadata.state, TimeSlicer()
+        for key, _ in state.store.range(keys.segment(SegmentId(current.cursor + 1)), keys.segment(SegmentId(last + 1))):
+            if current is not self._pass:
+                return
+            if (segment := state.find_segment(SegmentId(keys.number_of(key)))) is not None:
+                await self._mixed_converter.refit(segment)
+                current.cursor, current.segments = segment.id, current.segments + 1
+            await slicer.pause_if_due()
+
+    async def _record(self, current: _Pass) -> None:
+        self._recorded_at = trio.current_time()
+        if current is self._pass and current.note() != _load(self._metadata.state.scrub()).note():
+            await self._metadata.perform(current.note())
+        self.bricks.wakeup.set()
 
     def status(self) -> ScrubStatus:
         """Return the current scrub status."""
@@ -263,20 +257,12 @@ class Scrubber:
         )
 
     def _margin_s(self) -> float:
-        """Return the seconds to spare before the deadline at the pass's average rate so far."""
-        current, age = self._pass, self._age_s()
+        """Return the seconds to spare before the deadline, given the rate of the slowest brick."""
+        current = self._pass
         if current.finished:
             return self._period_s - (current.finished - current.started) / NS_PER_S
-        needed = (
-            self._bytes_left * age / current.bytes
-            if current.bytes
-            else max(0.0, _PERIOD_FRACTION * self._period_s - age)
-        )
-        return self._period_s - age - needed
-
-
-def _bytes_on_bricks(segment: Segment) -> int:
-    return segment.protection.width * segment.protection.shard_length(segment.stored_length)
+        paced_s = 0.0 if self._is_manual else self._seconds_to_next()
+        return self._period_s - self.bricks.age_s(current.started) - max(paced_s, self._needed_s)
 
 
 def _load(record: ScrubRecord | None) -> _Pass:

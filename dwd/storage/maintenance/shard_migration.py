@@ -1,161 +1,185 @@
-"""Shard migration: shards are copied or reconstructed onto new bricks, then committed by a command.
+"""Shard migration: shards are copied or reconstructed onto new bricks, then committed in batches.
 
 The record points to a new brick only after the shard is durable there, and the old file is removed only after that
 command is durable. A segment that changed concurrently is skipped, and the shards written for it are removed.
 
-A crash leaves at most unreferenced shards, which the sweep removes (see `dwd.storage.maintenance.gc`). The same
+A crash leaves at most unreferenced shards, which the sweep removes (see `dwd.storage.maintenance.strays`). The same
 applies when leadership ends: nothing more is removed here, because the next leader may have recorded an identical
 shard.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import islice
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 import attrs
+import trio
 
+from dwd.model.cluster_version import BRICK_INDEX
 from dwd.model.errors import BrickFault, NamespaceRefusal, NoSpace, SegmentLost
-from dwd.model.ids import BrickId, SegmentId, ShardIndex
-from dwd.model.segment import Segment
+from dwd.model.ids import BrickId, SegmentId
+from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import MigrateShards
+from dwd.statemachine.schema.repair_commands import BATCH_MAX, MigrateSegments
 from dwd.storage.consensus.leader_term import still_holds
+from dwd.storage.maintenance.brick_throttle import BrickThrottle
 from dwd.storage.maintenance.segment_locks import SegmentLocks
-from dwd.storage.maintenance.throttle import BackgroundThrottle
 from dwd.storage.metadata.metadata import Metadata
-from dwd.storage.segments.rebuild_batch import Rebuild
+from dwd.storage.segments.rebuilder import Rebuild
 from dwd.storage.segments.segments import Segments
 
-_T = TypeVar("_T")
-
-_BATCH: Final = 4  # segments per sequential batch; a new foreground stream shares the disks with running batches
+_PER_BRICK: Final = 2  # segments in transfer, for each online brick
+_TRANSFERS_MIN: Final = 4
+_TRANSFERS_MAX: Final = 256  # each has a thread on the leader
+_PER_TARGET: Final = 4
+_COMMITTING_MAX: Final = 2 * BATCH_MAX  # segments between their transfer and their end; then transfers wait
+_GATHER_S: Final = 0.05  # how long a commit waits for the transfers that are running
 
 MigrationOutcome: TypeAlias = bool | SegmentLost | NoSpace | BrickFault  # True if done, False if skipped, or the error
 
 
-@attrs.frozen
+@attrs.define
 class ShardMigrationStatus:
     """Shard migration totals since startup."""
 
-    segments: int
-    shards: int
-    bytes: int  # written
-    passed_over: int  # segments skipped because they changed concurrently
+    segments: int = 0
+    shards: int = 0
+    bytes: int = 0  # written
+    passed_over: int = 0  # segments skipped because they changed concurrently
 
 
 class ShardMigrator:
     """The shard migration service shared by healing and rebalancing."""
 
-    def __init__(
-        self, metadata: Metadata, segments: Segments, claims: SegmentLocks, throttle: BackgroundThrottle
-    ) -> None:
+    def __init__(self, metadata: Metadata, segments: Segments, claims: SegmentLocks, throttle: BrickThrottle) -> None:
         self._metadata = metadata
         self._segments = segments
         self._claims = claims
-        self.throttle = throttle
-        self._done = ShardMigrationStatus(0, 0, 0, 0)
+        self.throttle: Final = throttle
+        self._done = ShardMigrationStatus()
+        self._targets = defaultdict[BrickId, trio.Semaphore](lambda: trio.Semaphore(_PER_TARGET))
+        self._transfers = 0
+        self._uncommitted: dict[SegmentId, Rebuild] = {}
+        self._committing = trio.Lock()
 
-    def batches(self, planned: Iterable[_T]) -> Iterator[list[_T]]:
-        """Group planned work into batches: several segments while unthrottled, otherwise one at a time."""
-        remaining = iter(planned)
-        while batch := list(islice(remaining, _BATCH if self.throttle.is_unbounded else 1)):
-            yield batch
+    @asynccontextmanager
+    async def pipeline(self) -> AsyncIterator["MigrationPipeline"]:
+        """Yield a pipeline whose depth suits the number of bricks, and wait for its migrations at the end."""
+        depth = min(_TRANSFERS_MAX, max(_TRANSFERS_MIN, _PER_BRICK * len(self._segments.bricks)))
+        async with trio.open_nursery() as nursery:
+            yield MigrationPipeline(self, nursery, trio.Semaphore(depth), trio.Semaphore(depth + _COMMITTING_MAX))
 
-    async def perform(self, planned: Rebuild) -> bool:
+    async def perform(self, rebuild: Rebuild) -> bool:
         """Migrate a segment's shards within the budget; return False if the segment is locked or has changed.
 
         Raises:
             SegmentLost: too few of its shards are readable.
             NoSpace, BrickFault: a target brick did not accept its shard.
         """
-        (outcome,) = await self.perform_all([planned])
+        await self.admit(rebuild)
+        outcome = await self.perform_admitted(rebuild, lambda: None)
         if isinstance(outcome, bool):
             return outcome
         raise outcome
 
-    async def perform_all(self, planned: Sequence[Rebuild]) -> list[MigrationOutcome]:
-        """Migrate the shards of several segments and return the outcome for each."""
-        for rebuild in planned:
-            await self.throttle.spend(*_cost(rebuild))
-        outcomes: dict[SegmentId, MigrationOutcome] = {rebuild.id: False for rebuild in planned}
-        with ExitStack() as claims:
-            claimed = [
-                rebuild
-                for rebuild in planned
-                if claims.enter_context(self._claims.claim(rebuild.id)) and self._is_current(rebuild)
-            ]
-            quick = await self._segments.rebuild_quickly(claimed)
-            for rebuild, written in zip(claimed, quick, strict=True):
-                outcomes[rebuild.id] = await self._finish(rebuild, written)
-            await self._remove_old([rebuild for rebuild in claimed if outcomes[rebuild.id] is True])
-        self._done = attrs.evolve(
-            self._done, passed_over=self._done.passed_over + sum(o is False for o in outcomes.values())
-        )
-        return [outcomes[rebuild.id] for rebuild in planned]
+    async def admit(self, rebuild: Rebuild) -> None:
+        """Wait until the budgets of all the bricks that a migration uses allow it."""
+        await self.throttle.spend(self._segments.bricks_used(rebuild), rebuild.shard_length, margin=rebuild.margin)
+
+    async def perform_admitted(self, rebuild: Rebuild, on_transferred: Callable[[], None]) -> MigrationOutcome:
+        """Migrate a segment's shards. `on_transferred` is called once the disks have done their part."""
+        with self._claims.claim(rebuild.id) as is_claimed:
+            try:
+                written = await self._transfer(rebuild) if is_claimed and self._is_current(rebuild) else None
+            except (SegmentLost, NoSpace, BrickFault) as failure:
+                return failure
+            finally:
+                on_transferred()
+            if written is None or not await self._finish(rebuild):
+                self._done.passed_over += 1
+                return False
+        self._done.segments += written > 0
+        self._done.shards += written
+        self._done.bytes += written * rebuild.shard_length
+        return True
 
     def _is_current(self, planned: Rebuild) -> bool:
         segment = self._metadata.state.find_segment(planned.id)
         return segment is not None and segment.bricks == planned.segment.bricks
 
-    async def _finish(self, rebuild: Rebuild, written: int | None) -> MigrationOutcome:
+    async def _transfer(self, rebuild: Rebuild) -> int:
+        self._transfers += 1
         try:
-            if written is None:
+            async with AsyncExitStack() as slots:
+                for target in sorted(rebuild.targets.values()):
+                    await slots.enter_async_context(self._targets[target])
                 written = await self._segments.rebuild(rebuild)
-        except (SegmentLost, NoSpace, BrickFault) as failure:
-            return failure
-        if not await self._commit_bricks(rebuild.segment, rebuild.bricks):
-            current = self._metadata.state.find_segment(rebuild.id)
-            unreferenced = [
-                (i, brick) for i, brick in rebuild.targets.items() if current is None or current.bricks[i] != brick
-            ]
-            await self._remove(rebuild.segment, unreferenced)
-            return False
-        before = self._done
-        self._done = ShardMigrationStatus(
-            before.segments + (written > 0),
-            before.shards + written,
-            before.bytes + written * rebuild.segment.protection.shard_length(rebuild.segment.stored_length),
-            before.passed_over,
-        )
-        return True
+        finally:
+            self._transfers -= 1
+        self.throttle.note_transferred(self._segments.bricks_used(rebuild), rebuild.shard_length)
+        return written
 
-    async def _commit_bricks(self, segment: Segment, bricks: tuple[BrickId, ...]) -> bool:
-        """Commit the new brick list, and return whether the record now has it."""
-        if bricks == segment.bricks:  # repaired in place
-            current = self._metadata.state.find_segment(segment.id)
-            return current is not None and current.bricks == bricks
+    async def _finish(self, rebuild: Rebuild) -> bool:
+        """Commit the new bricks, remove the shards that the record then lacks, and return whether it has them."""
+        if rebuild.bricks != rebuild.segment.bricks:
+            await self._commit(rebuild)
+        get = self._metadata.state.all_rows.get  # a segment that has died since may be retained for a backup
+        raw = get(keys.segment(rebuild.id)) or get(keys.garbage(rebuild.id))
+        recorded = () if raw is None else records.SEGMENT.decode(raw).bricks
+        is_done = recorded == rebuild.bricks
+        for index, target in rebuild.targets.items():
+            brick = rebuild.segment.bricks[index] if is_done else target
+            if recorded[index : index + 1] != (brick,) and brick in self._segments.bricks:
+                await self._metadata.barrier()
+                if still_holds():
+                    with suppress(BrickFault):  # the sweep removes it later
+                        await self._segments.remove_shard(rebuild.id, index, brick)
+        return is_done
+
+    async def _commit(self, rebuild: Rebuild) -> None:
+        """Return once a command with this move has been applied. The first task to wait logs the moves of all."""
+        if self._metadata.state.version < BRICK_INDEX:
+            with suppress(NamespaceRefusal):  # the caller reads the result from the record
+                await self._metadata.perform(MigrateShards(rebuild.id, rebuild.segment.bricks, rebuild.bricks))
+            return
+        self._uncommitted[rebuild.id] = rebuild
         try:
-            await self._metadata.perform(MigrateShards(segment.id, segment.bricks, bricks))
-        except NamespaceRefusal:
-            return False
-        return True
-
-    async def _remove_old(self, rebuilds: Iterable[Rebuild]) -> None:
-        online = self._segments.bricks
-        moved = [
-            (rebuild.segment, [(index, rebuild.segment.bricks[index])])
-            for rebuild in rebuilds
-            for index, target in rebuild.targets.items()
-            if rebuild.segment.bricks[index] != target and rebuild.segment.bricks[index] in online
-        ]
-        if moved:
-            await self._metadata.barrier()
-        for segment, shards in moved:
-            await self._remove(segment, shards)
-
-    async def _remove(self, segment: Segment, shards: Iterable[tuple[ShardIndex, BrickId]]) -> None:
-        for index, brick in shards:
-            if still_holds():
-                with suppress(BrickFault):  # the sweep removes it later
-                    await self._segments.remove_shard(segment.id, index, brick)
+            async with self._committing:
+                while rebuild.id in self._uncommitted:
+                    await trio.sleep(_GATHER_S if self._transfers else 0.0)
+                    batch = list(islice(self._uncommitted.values(), BATCH_MAX))
+                    await self._metadata.perform(
+                        MigrateSegments(tuple((r.id, r.segment.bricks, r.bricks) for r in batch))
+                    )
+                    for logged in batch:
+                        if self._uncommitted.get(logged.id) is logged:
+                            del self._uncommitted[logged.id]
+        finally:
+            self._uncommitted.pop(rebuild.id, None)
 
     def status(self) -> ShardMigrationStatus:
         """Return the current totals."""
-        return self._done
+        return attrs.evolve(self._done)
 
 
-def _cost(rebuild: Rebuild) -> tuple[int, int]:
-    """Return the bytes and operations needed to reconstruct and write a segment's shards."""
-    segment = rebuild.segment
-    touched = segment.protection.k + len(rebuild.targets)
-    return touched * segment.protection.shard_length(segment.stored_length), touched
+@attrs.frozen
+class MigrationPipeline:
+    """Migrations that run concurrently while one task plans the next ones."""
+
+    _migrator: ShardMigrator
+    _nursery: trio.Nursery
+    _transfers: trio.Semaphore
+    _unfinished: trio.Semaphore
+
+    async def submit(self, rebuild: Rebuild, on_done: Callable[[MigrationOutcome], None]) -> None:
+        """Start a migration as soon as there is room and budget for it."""
+        await self._unfinished.acquire()
+        await self._transfers.acquire()
+        await self._migrator.admit(rebuild)
+        self._nursery.start_soon(self._perform, rebuild, on_done)
+
+    async def _perform(self, rebuild: Rebuild, on_done: Callable[[MigrationOutcome], None]) -> None:
+        on_done(await self._migrator.perform_admitted(rebuild, self._transfers.release))
+        self._unfinished.release()

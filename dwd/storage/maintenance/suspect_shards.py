@@ -1,6 +1,6 @@
 """Verification of suspect shards before a segment is declared unreadable because of them.
 
-A shard may be wrongly suspected: an inventory misses shards moved to its brick later, and a reader reports a shard that
+A shard may be wrongly suspected: it stays queued for a while after its repair, and a reader reports a shard that
 was moved during the read.
 """
 

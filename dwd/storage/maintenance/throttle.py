@@ -1,8 +1,11 @@
-"""Throttling of background work: one budget of bytes and operations for healing, scrub, moves and conversion.
+"""Throttling of background work: the operator's limits on its sum, and its share beside this node's file I/O.
 
-While files are being read or written, background work gets a small share of the foreground rate; otherwise it gets its
-full limit. A deadline that would be missed overrides the share. Budget is charged before the work is done, so a burst
-is at most one segment per worker. The processes of a node's groups each get an equal part of the node's limits.
+The share applies to the work that passes through this process, such as conversion. While files are being read or
+written, that work gets a small part of the foreground rate, unless a deadline would be missed. Repair and the scrub
+follow the load of each disk instead (`dwd.storage.maintenance.brick_throttle`).
+
+Budget is charged before the work is done, so a burst is at most one segment per worker. The processes of a node's
+groups each get an equal part of the node's limits.
 """
 
 from collections.abc import Callable
@@ -12,8 +15,7 @@ import attrs
 import trio
 
 from dwd.codec.budget import Budget
-from dwd.model.units import MIB
-from dwd.system.runtime.shield import finishing
+from dwd.model.units import DAY_S, MIB
 
 _DETECT_S: Final = 0.05  # interval for detecting foreground activity
 _SAMPLE_S: Final = 0.25  # interval for measuring the foreground rate while it is active
@@ -45,14 +47,10 @@ class BackgroundThrottle:
         self,
         budget: Budget,
         foreground: Callable[[], int],
-        keep: Callable[[Budget], None] = lambda _: None,
         *,
         sharers: Callable[[], int],
     ) -> None:
-        """Initialize the budget. `keep` persists a changed budget, and blocks."""
         self.budget = budget
-        self._keep = keep
-        self._changing = trio.Lock()
         self.least_bytes_per_s = 0.0  # minimum rate required by a deadline
         self.sharers: Final = sharers  # the processes among which the limits are divided
         self._foreground = foreground
@@ -67,36 +65,29 @@ class BackgroundThrottle:
         self._bytes = self._operations = 0
 
     @property
-    def is_unbounded(self) -> bool:
-        """Whether background work is currently unthrottled."""
-        now = trio.current_time()
-        if self._free_at > now:  # waiting workers do not sample, so the foreground may only seem idle
-            return False
-        return self.budget.operations_per_s is None and self._rate(now) is None
-
-    async def change(self, changed: Callable[[Budget], Budget]) -> None:
-        """Change the budget persistently. Raises StoreFailed if it cannot be saved."""
-        async with self._changing, finishing():
-            budget = changed(self.budget)
-            await trio.to_thread.run_sync(self._keep, budget)
-            self.budget = budget
+    def deadline_s(self) -> float:
+        """The time within which degraded data should be repaired."""
+        return self.budget.deadline_s or DAY_S
 
     def excuse(self, length: int) -> None:
         """Exclude bytes of background work from the foreground counter."""
         self._excluded_bytes += length
 
-    async def spend(self, length: int, operations: int) -> None:
-        """Wait until the budget allows `length` bytes of I/O in `operations` operations."""
-        if trio.current_time() - self._checked_at > _STALE_S:
+    async def spend(self, length: int, operations: int, *, yields: bool = True, parts: float = 1.0) -> None:
+        """Wait until the budget allows `length` bytes of I/O in `operations` operations.
+
+        Unless the work `yields` to file I/O, only the operator's limits apply. They are divided into `parts`.
+        """
+        if yields and trio.current_time() - self._checked_at > _STALE_S:
             await self._restart_sampling()
         now = trio.current_time()
         self._sample(now)
-        rate = self._rate(now)
+        rate = self._rate(now) if yields else self._ceiling
         cost = 0.0 if rate is None else length / rate
         if self.budget.operations_per_s is not None:
             cost = max(cost, operations * self.sharers() / self.budget.operations_per_s)
-        start = max(now, self._free_at)
-        self._free_at = start + cost
+        start = max(now, self._free_at) if yields or cost else now
+        self._free_at = max(self._free_at, start + cost * parts)
         self._bytes += length
         self._operations += operations
         await trio.sleep_until(start)
@@ -125,9 +116,13 @@ class BackgroundThrottle:
             self._speed = max(0, counted - self._sampled_bytes) / (now - self._sampled_at)
             self._sampled_at, self._sampled_bytes = now, counted
 
+    @property
+    def _ceiling(self) -> float | None:
+        return self.budget.bytes_per_s and self.budget.bytes_per_s / self.sharers()
+
     def _rate(self, now: float) -> float | None:
         """Return the rate limit in bytes per second, or None if unlimited."""
-        ceiling = self.budget.bytes_per_s and self.budget.bytes_per_s / self.sharers()
+        ceiling = self._ceiling
         if now >= self._idle_from:
             return ceiling
         share = min(_BUSY_LIMIT_MAX_BYTES_PER_S, max(_BUSY_LIMIT_MIN_BYTES_PER_S, _BUSY_SHARE * self._speed))

@@ -57,10 +57,10 @@ class UnknownShards:
             await metadata.refresh()  # another node may have just opened the epoch
             if epochs := [epoch_of(segment) for segment in own if metadata.is_unallocated(segment)]:
                 await self._skip(_Epochs(min(epochs), max(epochs)))
-        suspect, newer = set(segments), self._stored.get(_NAME) or self._found
+        suspect = set(segments)
         for segment in own:
             epoch = epoch_of(segment)
-            if newer is not None and newer.first <= epoch <= newer.last:
+            if self.is_newer(segment):
                 tally.has_newer = True
             elif epoch in {metadata.epoch, state.newest_epoch(epoch_opener(state, epoch))} and not is_over(
                 state, epoch
@@ -68,6 +68,12 @@ class UnknownShards:
                 suspect.discard(segment)
         tally.count += len(suspect)
         return suspect
+
+    def is_newer(self, segment: SegmentId) -> bool:
+        """Return whether a segment is from an epoch that `suspect` has found to be newer than the metadata."""
+        newer, partitions = self._stored.get(_NAME) or self._found, self._metadata.state.partitions
+        is_own = segment_generation(segment) >= partitions.generation(segment_partition(segment))
+        return is_own and newer is not None and newer.first <= epoch_of(segment) <= newer.last
 
     async def _skip(self, epochs: _Epochs) -> None:
         """Record the epochs and leave them behind, so that new segments do not overwrite their shards."""

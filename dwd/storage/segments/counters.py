@@ -23,6 +23,7 @@ class SegmentStatistics:
     hedges: int = 0  # ranges reconstructed because their shard was slow
     hedges_won: int = 0  # hedges that finished before the slow read
     shards_rebuilt: int = 0
+    shards_delegated: int = 0  # that the node of their target brick fetched and decoded
     bytes_rebuilt: int = 0
     encoding_s: float = 0.0  # thread time spent on parity, digests and checksums
     decoding_s: float = 0.0  # thread time spent on reconstruction

@@ -1,8 +1,8 @@
 """Diagnosis of a segment from its recorded shard locations and the condition of those bricks.
 
 An offline brick is expected back within a grace period. Its shards count as missing when ranking urgency, but are not
-rebuilt. A shard absent from an online brick's inventory is only suspect and must be checked first, because the
-inventory may be out of date.
+rebuilt. A shard that is queued as missing is only suspect and must be checked first, because the queue may be out of
+date.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 import trio
 
+from dwd.model.bitmaps import locate
 from dwd.model.buckets import is_bucket
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
@@ -19,7 +20,6 @@ from dwd.model.topology import BrickAdminState
 from dwd.placement.rendezvous import Candidate
 from dwd.statemachine.schema.records import BrickRecord
 from dwd.storage.bricks.bricks import Bricks
-from dwd.storage.bricks.inventory import ShardInventory
 
 LEAVING: Final = 1_000  # urgency of a complete segment on an ejected brick: after all degraded ones
 FALLBACK: Final = 2_000  # urgency of a complete segment with weaker protection than wanted, or concentrated
@@ -87,7 +87,8 @@ class SegmentDiagnoser:
     def __init__(self, bricks: Bricks, grace_s: float) -> None:
         self._bricks = bricks
         self._grace_s = grace_s
-        self.censuses: dict[BrickId, ShardInventory] = {}  # inventories of bricks to compare with the records
+        self.missing: dict[int, dict[BrickId, int]] = {}  # the bitmaps of the repair queue, by run and brick
+        self.crossed_off: dict[tuple[BrickId, int], int] = {}  # entries that the caller has yet to take off the queue
 
     def whereabouts(self) -> Mapping[BrickId, ShardAvailability]:
         """Return the availability of every known brick. An unknown brick counts as gone."""
@@ -119,7 +120,7 @@ class SegmentDiagnoser:
     def diagnose(self, segment: Segment, whereabouts: Mapping[BrickId, ShardAvailability]) -> Diagnosis | None:
         """Return the segment's diagnosis, or None if it is healthy."""
         availabilities = [whereabouts.get(brick, ShardAvailability.GONE) for brick in segment.bricks]
-        suspects = self.suspects(segment) if self.censuses else frozenset()
+        suspects = self.suspects(segment) if self.missing else frozenset()
         is_concentrated = self._bricks.in_service.is_concentrated(segment)
         is_complete = not suspects and availabilities.count(ShardAvailability.HERE) == len(availabilities)
         if not segment.is_fallback and is_complete and not is_concentrated:
@@ -139,20 +140,26 @@ class SegmentDiagnoser:
         )
 
     def suspects(self, segment: Segment) -> frozenset[ShardIndex]:
-        """Return the shards absent from the inventories of online bricks. Safe to call from any thread."""
+        """Return the shards that are queued as missing from online bricks."""
+        run, bit = locate(segment.id)
+        missing = self.missing.get(run, {})
         return frozenset(
             ShardIndex(index)
             for index, brick in enumerate(segment.bricks)
-            if (inventory := self.censuses.get(brick)) is not None
-            and self._bricks.find(brick) is not None
-            and inventory.misses(segment.id, ShardIndex(index))
+            if missing.get(brick, 0) & bit and self._bricks.find(brick) is not None
         )
 
-    def found(self, segment: SegmentId, shards: Iterable[tuple[ShardIndex, BrickId]]) -> None:
-        """Record that these shards exist, correcting the inventories."""
-        for index, brick in shards:
-            if brick in self.censuses:
-                self.censuses[brick].add(segment, index)
+    def found(self, segment: SegmentId, bricks: Iterable[BrickId]) -> None:
+        """Record that these bricks have their shards of a segment."""
+        run, bit = locate(segment)
+        for brick in bricks:
+            self.cross_off(run, brick, bit)
+
+    def cross_off(self, run: int, brick: BrickId, bitmap: int) -> None:
+        """Record that a brick does not lack shards of these segments."""
+        if bitmap := bitmap & self.missing.get(run, {}).get(brick, 0):
+            self.missing[run][brick] ^= bitmap
+            self.crossed_off[brick, run] = self.crossed_off.get((brick, run), 0) | bitmap
 
 
 def candidates(bricks: Bricks, *, within_reserve: bool) -> list[Candidate]:

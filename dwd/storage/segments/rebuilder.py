@@ -4,30 +4,61 @@ A shard that is intact elsewhere is copied; any other is reconstructed from k ve
 durable when `rebuild` returns, and are removed if it fails. They are kept if leadership was lost, because the next
 leader may have recorded an identical shard; the sweep removes unreferenced ones. This module does not update the
 segment record.
+
+The node of a target brick fetches and decodes the shard (`dwd.storage.segments.prepared_shards`). If that fails, or a
+source is suspect, this node does it with every method of recovery.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
+import attrs
 import trio
 
-from dwd.codec.buffer_pool import Buffer, joined
+from dwd.codec.buffer_pool import REBUILT, Buffer, joined
 from dwd.ec.layout import ShardRange
 from dwd.ec.segment_image import ShardImage, build_shards
 from dwd.model.errors import BrickFault, DwError, SegmentLost
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.segment import Segment
+from dwd.ports import RebuildTarget
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.calls import BrickCalls, ShardWrite
 from dwd.storage.segments.counters import SegmentStatistics
 from dwd.storage.segments.partial_reconstruction import Problems, in_halves
 from dwd.storage.segments.reader import SegmentReader, lost
-from dwd.storage.segments.rebuild_batch import QuickRebuild, Rebuild, RebuildBatch
 from dwd.storage.segments.shard_builder import ShardBuilder, Source, shard_image
 from dwd.system.runtime.pausable_timeout import allowing
 
-_QUICK_S_MAX: Final = 5.0  # timeout for a sequential batch; the rest is then rebuilt singly, with parallel I/O
+_QUICK_S_MAX: Final = 10.0  # for reading the sources in turn; then they are read in parallel, with hedging
+_BUILDS_MAX: Final = 8  # in this process at once; each has a segment in memory
+_PREPARED: Final[ShardImage] = b"", memoryview(b"")  # stands for an image that the target's node has
 _WRITE_S_MAX: Final = 60.0  # timeout for all shards of one segment; only background work waits for it
+
+
+@attrs.frozen
+class Rebuild:
+    """The shards of a segment to rebuild, and their target bricks."""
+
+    segment: Segment
+    targets: Mapping[ShardIndex, BrickId]
+    margin: int | None = None  # the redundancy that is left; None for a move of intact shards
+
+    @property
+    def id(self) -> SegmentId:
+        """The segment id."""
+        return self.segment.id
+
+    @property
+    def bricks(self) -> tuple[BrickId, ...]:
+        """The segment's bricks after the rebuild."""
+        return tuple(self.targets.get(ShardIndex(i), brick) for i, brick in enumerate(self.segment.bricks))
+
+    @property
+    def shard_length(self) -> int:
+        """The length of each shard's body."""
+        return self.segment.protection.shard_length(self.segment.stored_length)
 
 
 class Rebuilder:
@@ -46,24 +77,12 @@ class Rebuilder:
         self._calls = calls
         self._reader = reader
         self._counters = counters
-        self.in_progress: set[SegmentId] = set()  # segments whose new shards are not recorded yet
+        self._builds = trio.Semaphore(_BUILDS_MAX)
 
-    async def rebuild_quickly(self, rebuilds: Sequence[Rebuild]) -> list[int | None]:
-        """Rebuild several segments in one thread and return the number of shards written for each.
-
-        None means that the segment's writes were undone and it must be retried with `rebuild`.
-        """
-        numbers = {rebuild.id for rebuild in rebuilds}
-        self.in_progress |= numbers
-        try:
-            planned = [self._quick(rebuild) for rebuild in rebuilds]
-            await self._perform([rebuild for rebuild in planned if rebuild is not None])
-        finally:
-            self.in_progress -= numbers
-        return [
-            _count_written(rebuild.writes.values()) if rebuild is not None and rebuild.done else None
-            for rebuild in planned
-        ]
+    def bricks_used(self, rebuild: Rebuild) -> list[BrickId]:
+        """Return the brick of each shard that a rebuild is expected to read or write."""
+        read = [source.brick.id for sources in self._sources(rebuild).values() for source in sources]
+        return [*(read if self._remote_targets(rebuild) else dict.fromkeys(read)), *rebuild.targets.values()]
 
     async def rebuild(self, rebuild: Rebuild) -> int:
         """Rebuild one segment's shards, using every recovery method, and return the number written.
@@ -73,12 +92,17 @@ class Rebuilder:
             BrickFault: a target is offline, failed, or still has an abandoned write in progress.
             NoSpace: a target is full.
         """
-        self.in_progress.add(rebuild.id)
-        try:
-            images = await self._make(rebuild.segment, rebuild.targets)
-            writes = await self._write(rebuild.segment, images, rebuild.targets)
-        finally:
-            self.in_progress.discard(rebuild.id)
+        segment, sources = rebuild.segment, self._sources(rebuild)
+        is_healthy = all(found and not self._bricks.is_suspect(found[-1].brick.id) for found in sources.values())
+        images = await self._prepare(rebuild, sources) if is_healthy else {}
+        if rest := {index: target for index, target in rebuild.targets.items() if index not in images}:
+            async with self._builds:
+                quick = await self._make_quickly(segment, {i: sources[i] for i in rest}) if is_healthy else None
+                writes = await self._write(
+                    segment, images | (quick or await self._make(segment, rest)), rebuild.targets
+                )
+        else:
+            writes = await self._write(segment, images, rebuild.targets)
         written = _count_written(writes)
         self._count(rebuild.segment, written)
         return written
@@ -99,41 +123,68 @@ class Rebuilder:
         self._counters.shards_rebuilt += written
         self._counters.bytes_rebuilt += written * segment.protection.shard_length(segment.stored_length)
 
-    # -- Batched rebuilds ----------------------------------------------------------------------------------------------
-
-    def _quick(self, rebuild: Rebuild) -> QuickRebuild | None:
-        """Plan a batched rebuild, or return None unless all sources are healthy and all targets are online."""
-        segment, targets = rebuild.segment, rebuild.targets
-        healthy = {
-            ShardIndex(index): Source(ShardIndex(index), brick)
+    def _sources(self, rebuild: Rebuild) -> dict[ShardIndex, list[Source]]:
+        """Return what to read for each shard: itself, k others with the suspect ones last, or nothing if too few."""
+        segment, targets, k = rebuild.segment, rebuild.targets, rebuild.segment.protection.k
+        online = {
+            index: Source(ShardIndex(index), brick)
             for index, number in enumerate(segment.bricks)
-            if not self._bricks.is_suspect(number) and (brick := self._bricks.find(number)) is not None
+            if (brick := self._bricks.find(number)) is not None and targets.get(ShardIndex(index)) != number
         }
-        copied = [healthy[index] for index in targets if index in healthy and targets[index] != segment.bricks[index]]
-        computed = sorted(set(targets) - {source.index for source in copied})
-        sources = [source for index, source in healthy.items() if index not in computed][: segment.protection.k]
-        if computed and len(sources) < segment.protection.k:
-            return None
-        builder = ShardBuilder(self._volume, segment, copied, computed, sources)
-        try:
-            writes = {index: self._replacing(segment, index, target) for index, target in targets.items()}
-        except BrickFault:
-            return None
-        return QuickRebuild(rebuild, builder, writes)
+        turn = segment.id % max(1, len(online))  # so that parity shards take their share of the reads
+        rotated = [*online.values(), *online.values()][turn : turn + len(online)]
+        others = sorted(rotated, key=lambda source: self._bricks.is_suspect(source.brick.id))[:k]
+        is_decodable = len(others) == k and not self._bricks.is_suspect(others[-1].brick.id)
 
-    async def _perform(self, batch: Sequence[QuickRebuild]) -> None:
+        def of(index: ShardIndex) -> list[Source]:
+            if index in online and not (is_decodable and self._bricks.is_suspect(segment.bricks[index])):
+                return [online[index]]
+            return others if len(others) == k else []
+
+        return {index: of(index) for index in targets}
+
+    def _remote_targets(self, rebuild: Rebuild) -> dict[ShardIndex, RebuildTarget]:
+        found: dict[ShardIndex, object] = {i: self._bricks.find(target) for i, target in rebuild.targets.items()}
+        return {index: brick for index, brick in found.items() if isinstance(brick, RebuildTarget)}
+
+    async def _prepare(
+        self, rebuild: Rebuild, sources: Mapping[ShardIndex, list[Source]]
+    ) -> dict[ShardIndex, ShardImage]:
+        """Have other nodes build the shards for their bricks, and return those that are ready."""
+        images: dict[ShardIndex, ShardImage] = {}
+
+        async def prepare(index: ShardIndex, target: RebuildTarget) -> None:
+            indexes = [source.index for source in sources[index]]
+            with suppress(DwError):  # this node then builds the shard, and reports any fault against the right brick
+                if await self._calls.attempt(
+                    lambda: target.prepare_shard(rebuild.segment, index, indexes), _QUICK_S_MAX
+                ):
+                    images[index] = _PREPARED
+                    self._counters.shards_delegated += 1
+
+        async with trio.open_nursery() as nursery:
+            for index, target in self._remote_targets(rebuild).items():
+                nursery.start_soon(prepare, index, target)
+        return images
+
+    async def _make_quickly(
+        self, segment: Segment, sources: Mapping[ShardIndex, list[Source]]
+    ) -> dict[ShardIndex, ShardImage] | None:
+        """Build shards in one thread, because handoffs cost more than decoding. Return None on any problem."""
+        copied = [found[0] for index, found in sources.items() if found[0].index == index]
+        computed = sorted(sources.keys() - {source.index for source in copied})
+        builder = ShardBuilder(self._volume, segment, copied, computed, sources[computed[0]] if computed else [])
         try:
-            if batch:
-                await RebuildBatch(batch, self._calls).perform(_QUICK_S_MAX)
+            images = await self._calls.attempt(
+                lambda: builder.perform(REBUILT.lend(builder.scratch_bytes)), _QUICK_S_MAX
+            )
         finally:
-            await self._abandon([write for rebuild in batch if not rebuild.done for write in rebuild.writes.values()])
-        for rebuild in batch:
-            if rebuild.done:
-                self._counters.reconstructed += rebuild.making.computes
-                self._counters.decoding_s += rebuild.making.decoding_s
-                self._count(rebuild.rebuild.segment, _count_written(rebuild.writes.values()))
-
-    # -- Single rebuilds -----------------------------------------------------------------------------------------------
+            builder.give_up()
+            for number, seconds in builder.read_durations():
+                self._calls.note(number, seconds)
+        self._counters.reconstructed += bool(images) and builder.computes
+        self._counters.decoding_s += builder.decoding_s
+        return images
 
     async def _make(self, segment: Segment, targets: Mapping[ShardIndex, BrickId]) -> dict[ShardIndex, ShardImage]:
         bodies = await self._bodies(segment, targets)

@@ -6,6 +6,7 @@ raises; data that one brick cannot supply is reconstructed from any k other shar
 
 import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from typing import Final
 
 import trio
@@ -14,12 +15,12 @@ from dwd.codec.buffer_pool import RECEIVED, Buffer, Writable
 from dwd.codec.encryption import SALT_BYTES
 from dwd.codec.segment_frames import FrameCodec, FrameRange, stored_bytes_max
 from dwd.ec.layout import ShardRange
-from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace, is_exhaustion
+from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew, NoSpace, ShardMissing, is_exhaustion
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import SEGMENT_BYTES_MAX, SEGMENT_WRITES_MAX, SHARDS_MAX
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment, Transform
-from dwd.ports import Brick
+from dwd.ports import Brick, DiskTraffic, OnDisk
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.calls import UNREADABLE, BrickCalls
 from dwd.storage.segments.bucket_reads import SegmentCache
@@ -30,10 +31,13 @@ from dwd.storage.segments.quarantine import ShardQuarantine
 from dwd.storage.segments.reader import SegmentReader
 from dwd.storage.segments.rebuilder import Rebuilder
 from dwd.storage.segments.writer import SegmentWriter
+from dwd.system.runtime.concurrency import map_concurrently
+from dwd.wire.brick_messages import REMOVALS_MAX
 
 PAYLOAD_SLACK = SHARDS_MAX * 64  # space after a segment's data for padding its last shards
 
 _EXHAUSTED_ATTEMPTS: Final = 60  # to verify a shard while the process has no free descriptor
+_BUCKET_REMOVALS: Final = 8  # at once
 _EXHAUSTED_S: Final = 1.0
 
 
@@ -75,7 +79,7 @@ class Segments:
         self.is_readable = self._reader.is_readable
         self.rebuild = self._rebuilder.rebuild
         self.reencode = self._rebuilder.reencode
-        self.rebuild_quickly = self._rebuilder.rebuild_quickly
+        self.bricks_used = self._rebuilder.bricks_used
 
     def _damaged(self, segment: SegmentId, index: ShardIndex) -> None:
         self.on_damage(segment, index)
@@ -84,11 +88,6 @@ class Segments:
     def bricks(self) -> Mapping[BrickId, Brick]:
         """The online bricks."""
         return self.brick_set.online()
-
-    @property
-    def rebuilding(self) -> Collection[SegmentId]:
-        """The segments with rebuilt shards that are not recorded yet; the sweep must skip them."""
-        return self._rebuilder.in_progress
 
     async def write(
         self,
@@ -177,6 +176,35 @@ class Segments:
         brick = self.brick_set.find(number)
         if brick is not None and self.owns(segment):
             await self._calls.remove(brick, lambda: brick.remove_shard(segment, index))
+
+    async def remove_shards(self, number: BrickId, shards: Iterable[tuple[SegmentId, ShardIndex]]) -> None:
+        """Delete shards of one brick in batches. Raises BrickFault, also if the brick is offline."""
+        brick, shards = self._online(number), list(shards)
+        if not isinstance(brick, OnDisk):
+            await map_concurrently(shards, lambda shard: self.remove_shard(*shard, number), _BUCKET_REMOVALS)
+            self._online(number)
+            return
+        for start in range(0, len(shards), REMOVALS_MAX):
+            if owned := [shard for shard in shards[start : start + REMOVALS_MAX] if self.owns(shard[0])]:
+                await self._calls.remove(brick, partial(brick.remove_shards, owned))
+
+    def _online(self, number: BrickId) -> Brick:
+        if (brick := self.brick_set.find(number)) is None:
+            raise BrickFault(f"brick {number} is offline")
+        return brick
+
+    async def traffic(self, number: BrickId) -> DiskTraffic | None:
+        """Return the traffic of a brick's disk, or None if it reports none. Raises BrickFault."""
+        brick = self._online(number)
+        return await self._calls.call(brick, brick.traffic) if isinstance(brick, OnDisk) else None
+
+    async def lacks(self, number: BrickId, segment: SegmentId, index: ShardIndex) -> bool:
+        """Return whether a brick has no file for a shard, intact or not. Raises BrickFault if that is unknown."""
+        fault = await self._fault_of(self._online(number), segment, index)
+        if isinstance(fault, BrickFault) and not isinstance(fault, ShardMissing):
+            await self._reader.report(segment, index, self._online(number), fault)
+            raise fault
+        return isinstance(fault, ShardMissing)
 
     async def verify(self, segment: Segment) -> list[tuple[ShardIndex, str]]:
         """Read every shard in full, and return the damaged or missing ones with their problems."""

@@ -18,6 +18,7 @@ from dwd.system.host.mountinfo import MountPoint, covering_mount, list_mounts
 
 _BLOCK_DEVICES: Final = Path("/sys/dev/block")
 _CACHED_MAX: Final = 1024  # directories; the least recently used are dropped
+_SECTOR_BYTES: Final = 512  # in the kernel's statistics, on any device
 _POOL: Final = 1 << 62  # above every device number
 
 
@@ -74,6 +75,15 @@ def _disks(entry: Path) -> set[str]:
     disk = entry.parent if (entry / "partition").exists() else entry
     below = [member.resolve() for member in disk.glob("slaves/*")]
     return {name for member in below for name in _disks(member)} or {disk.name}
+
+
+def transferred_bytes(number: int) -> int | None:
+    """Return the bytes read from and written to the block device with this st_dev, or None if there is none."""
+    try:
+        fields = (_BLOCK_DEVICES / f"{os.major(number)}:{os.minor(number)}" / "stat").read_bytes().split()
+    except OSError:  # as on ZFS and Btrfs, and in a container without /sys
+        return None
+    return _SECTOR_BYTES * (int(fields[2]) + int(fields[6])) or None  # zero if accounting is switched off
 
 
 def free_inodes(fs_stats: os.statvfs_result) -> int | None:

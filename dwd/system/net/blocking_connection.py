@@ -56,6 +56,7 @@ class BlockingConnection:
         self._deadline = 0.0
         self._is_open = True
         self.protocol = 0  # the negotiated protocol version, set after the handshake
+        self.supports = 0  # likewise, the newest cluster version that the peer supports
 
     def _failure(self, error: OSError) -> Unreachable | NotTrusted:
         """Translate an OSError. The caller chains the original as the cause."""

@@ -29,6 +29,7 @@ class DataConnection:
     def __init__(self, address: str, where: str, credentials: Credentials, node: NodeId) -> None:
         """Connect to a node. `where` names it in error messages. Raises Unreachable, NotTrusted."""
         self.protocol = 0  # the negotiated protocol version, set after the hello
+        self.supports = 0  # likewise, the newest cluster version that the peer supports
         self._where = where
         self._deadline = monotonic() + CONNECT_S_MAX
         endpoint = parse_address(address)

@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 _SLICE_S: Final = 0.005  # CPU time after which a pause is worth its wakeup
+_STEPS_MAX: Final = 64
 _PAUSE_S_MAX: Final = 0.05  # cap, because a task that awaits I/O between slices is charged for other tasks' CPU time
 
 
@@ -39,7 +40,14 @@ class TimeSlicer:
             self._schedule = SliceSchedule()
             _SCHEDULE.set(self._schedule)
         self._worked = 0.0
+        self._steps = 0
         self._since = thread_time()  # CPU time: wall time would inflate pauses on a busy machine
+
+    async def pause_if_due(self) -> None:
+        """Like pause(), for steps that take less time than a turn of the event loop."""
+        self._steps += 1
+        if not self._steps % _STEPS_MAX or thread_time() - self._since >= _SLICE_S:
+            await self.pause()
 
     async def pause(self) -> None:
         """End a slice and let other tasks run."""

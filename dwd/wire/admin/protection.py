@@ -106,6 +106,7 @@ class WhatIfReport(Report, frozen=True, kw_only=True):
     seconds: Seconds | None  # time to restore protection; None if that needs another brick
     waiting: int = 0  # shards that would have no brick to be rebuilt on
     warning: str = ""  # the remedy for those shards
+    totals_estimated: bool = False  # `files` and `bytes` are upper bounds, because little of a large volume is affected
 
 
 class ScrubReport(Report, frozen=True, kw_only=True):
@@ -159,6 +160,7 @@ class HealReport(Report, frozen=True, kw_only=True):
     deadline: Seconds | None  # time allowed to heal a degraded segment, from its detection
     foreground: ByteRate  # foreground file I/O per second
     problem: str  # the most recent failure
+    deadline_in_effect: Seconds | None = None  # `deadline`, or the default if none is set
 
 
 class ProtectRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
@@ -216,7 +218,7 @@ class HealStatusRequest(Request, frozen=True, kw_only=True):
 
 
 class HealSetRequest(Request, frozen=True, kw_only=True):
-    """Arguments of `dwd heal set`, for this node. Omitted limits are unchanged, and 0 means unlimited."""
+    """Arguments of `dwd heal set`, for the cluster. Omitted limits are unchanged, and 0 restores the default."""
 
     rate: Annotated[
         _Natural | None,
@@ -227,7 +229,10 @@ class HealSetRequest(Request, frozen=True, kw_only=True):
     ] = None
     deadline: Annotated[
         _Seconds | None,
-        option("seconds within which degraded data must be healed, slowing file I/O if necessary", unit=Unit.SECONDS),
+        option(
+            "seconds within which degraded data must be healed, slowing file I/O if necessary; 0 for 24 hours",
+            unit=Unit.SECONDS,
+        ),
     ] = None
 
 

@@ -75,6 +75,7 @@ def _install_in_product() -> None:
         return devices.Device(disks.number_of(number), disks.number_of(number), f"disk {disks.number_of(number)}")
 
     devices._cached = device
+    devices._BLOCK_DEVICES = devices.Path("/nonexistent")  # the traffic of real disks differs between runs
     procfs.lineage = lambda thread: [thread]
     buffer_pool.give_back_freed_memory = lambda: None
     log_format.start_logging = log_format.prefix_messages = lambda _: None

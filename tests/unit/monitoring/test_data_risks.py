@@ -52,8 +52,8 @@ async def test_degraded_segments_are_reported_during_the_scan(tmp_path: Path, mo
     await storage.fill(3)
     await storage.hide(2)
     pause = AsyncMock(side_effect=lambda: statuses.append(storage.healer.status()))
-    monkeypatch.setattr(healing, "_CHUNK", 1)
-    monkeypatch.setattr(healing, "TimeSlicer", lambda: Mock(pause=pause))
+    monkeypatch.setattr("dwd.statemachine.cluster.holdings._CHUNK", 1)
+    monkeypatch.setattr("dwd.storage.maintenance.repair_backlog.TimeSlicer", lambda: AsyncMock(pause=pause))
     await storage.healer.heal()
     assert (statuses[1].surveyed, statuses[1].waiting_segments) == (False, 2)
 

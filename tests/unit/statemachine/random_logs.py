@@ -94,6 +94,7 @@ from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.store_memory import MemoryStore
 from tests.unit.statemachine.geo.random_regions import region_operations
 from tests.unit.statemachine.volume import DIRECTORY, FILE, Volume
+from tests.unit.wire import repair_examples
 
 SESSION = SessionId(b"s" * 16)
 NAMES = [b"a", b"b", b"\xff", b"d", b"bad/name"]
@@ -130,6 +131,7 @@ def version_7_operations(rng, parent, number, next_number):
         ReserveName(9, parent, b"new"),
         *(UnlinkBy(parent, b"new", 7), RemoveDirectoryBy(parent, b"new", 7), PurgeTrash((b"V", b"0"))),
         RecountTrash(((number, 1, 0),)),
+        *repair_examples.OPERATIONS,
         MarkJournal(b"", 0, 1, 1, 0, False),
         MakeUnmetered(parent, next_number, FILE, 1, 2),
         ReplaceOnCredit(parent, rng.choice(NAMES), number, credit=9),

@@ -25,6 +25,7 @@ from dwd.wire import brick_messages as brick
 from dwd.wire import peer_messages as wire
 from dwd.wire.region_messages import EncryptedJoinRegion
 from tests.unit.fixtures.golden_labels import label_of
+from tests.unit.wire import repair_examples
 from tests.unit.wire.brick_examples import BRICK_REPLIES, BRICK_REQUESTS, OPERATION, REQUESTS, TRACED
 from tests.unit.wire.region_examples import REGION_REPLIES
 
@@ -119,14 +120,21 @@ def test_the_joins_of_an_encrypted_volume_have_not_changed() -> None:
 
 def test_every_message_has_an_example() -> None:
     """This ensures that the tests below cover every new message."""
-    assert {type(m) for m in (*REQUESTS, *KEYED_JOINS, wire.AskMetadataSpace(), wire.RenewExpired(b"", b""))} == set(
-        get_args(wire.PeerRequest)
-    )
+    assert {
+        type(m)
+        for m in (
+            *REQUESTS,
+            *KEYED_JOINS,
+            *repair_examples.PEER_REQUESTS,
+            wire.AskMetadataSpace(),
+            wire.RenewExpired(b"", b""),
+        )
+    } == set(get_args(wire.PeerRequest))
     assert {type(m) for m in (*REPLIES, BUCKET_JOIN, ENCODED_JOIN, wire.MetadataSpace(1))} == set(
         get_args(wire.PeerReply)
     )
-    assert {type(m) for m in BRICK_REQUESTS} == set(get_args(brick.BrickRequest))
-    assert {type(m) for m in BRICK_REPLIES} == set(get_args(brick.BrickReply))
+    assert {type(m) for m in (*BRICK_REQUESTS, *repair_examples.BRICK_REQUESTS)} == set(get_args(brick.BrickRequest))
+    assert {type(m) for m in (*BRICK_REPLIES, *repair_examples.BRICK_REPLIES)} == set(get_args(brick.BrickReply))
 
 
 def test_the_encodings_of_the_metadata_space_messages() -> None:

@@ -24,7 +24,7 @@ from dwd.model.errors import BrickFault, CorruptShard, FormatTooNew
 from dwd.model.ids import BrickId, SegmentId, ShardIndex, VolumeId
 from dwd.model.limits import BLOCK_BYTES, STORED_BYTES_MAX
 from dwd.model.units import round_up
-from dwd.ports import BrickSpace, ShardFiles
+from dwd.ports import BrickSpace, DiskTraffic, OnDisk, ShardFiles
 from dwd.storage.bricks.io.faults import NO_SPACE, brick_errors, read_error
 from dwd.storage.bricks.io.file_pool import ShardFilePool
 from dwd.storage.bricks.io.free_space import device_space
@@ -41,6 +41,7 @@ from dwd.storage.bricks.io.quarantine import QuarantineDirectory
 from dwd.storage.bricks.io.shard_files import OpenShard, OpenShards, OpenShardsStatistics
 from dwd.storage.bricks.io.shard_prefetch import ShardPrefetcher
 from dwd.system.host.cached_open import open_cached
+from dwd.system.host.devices import transferred_bytes
 from dwd.system.host.direct_io import BLOCK_BYTES as DIRECT_BLOCK_BYTES
 from dwd.system.host.direct_io import DIRECT_BYTES_MIN, DirectIo, is_aligned, supports_direct_io
 from dwd.system.host.durable_files import create_file
@@ -71,13 +72,14 @@ def open_brick(path: Path, volume: VolumeId, brick: BrickId) -> "BrickDirectory"
     return BrickDirectory(path, check_brick(path, volume, brick))
 
 
-class BrickDirectory(ShardFiles):
+class BrickDirectory(ShardFiles, OnDisk):
     """The `Brick` implementation for a local directory, created by create_brick and open_brick."""
 
     def __init__(self, path: Path, superblock: Superblock) -> None:
         self._path = path
         self._superblock = superblock
         self._open_shards = OpenShards()
+        self._transferred = 0  # bytes; an update that a concurrent one overwrites does no harm
         self._prefetcher = ShardPrefetcher(self._open_shards)
         self._shards = os.path.join(path, SHARDS)  # a str: building a Path takes longer than opening the file
         with brick_errors(path, "access its directory"):
@@ -140,6 +142,7 @@ class BrickDirectory(ShardFiles):
             BrickFault: any other failure, including that the shard already exists.
         """
         path = self._file(segment, index)
+        self._transferred += sum(map(len, image))
         with brick_errors(self._path, f"write shard {segment:016x}.{index}"):
             try:
                 self._create(path, image)
@@ -200,6 +203,7 @@ class BrickDirectory(ShardFiles):
         data = self._read_blocks(shard, HEADER_BYTES + start, end - start, wait=wait)
         if data is None:
             return None
+        self._transferred += end - start
         verify_blocks(shard.checksums, start, data, body_length)
         if (start, end - start) == (offset, length):
             return data
@@ -236,6 +240,7 @@ class BrickDirectory(ShardFiles):
         Intended for scans over many shards: it does not evict cached descriptors. Raises as read() does.
         """
         with self._opened(segment, index, "read") as fd:
+            self._transferred += len(body)
             page, filled = self._fill_directly(segment, index, body)
             header = self._decode_header(page or _read(fd, 0, HEADER_BYTES), fd, segment, index)
             if header.shard_length != len(body):
@@ -291,6 +296,17 @@ class BrickDirectory(ShardFiles):
                 path.unlink(missing_ok=True)
         self._open_shards.drop((segment, index))
 
+    def remove_shards(self, shards: Sequence[tuple[SegmentId, ShardIndex]]) -> None:
+        """Implement `OnDisk`."""
+        for segment, index in shards:
+            self.remove_shard(segment, index)
+
+    def traffic(self) -> DiskTraffic:
+        """Implement `OnDisk`. The device's counters include the reads of mounts and the work of other processes."""
+        device = self._directory[0]
+        total = transferred_bytes(device)
+        return DiskTraffic(self._transferred, 0) if total is None else DiskTraffic(total, device)
+
     def quarantine(self, segment: SegmentId, index: ShardIndex) -> bool:
         """Quarantine a shard for a grace period, or delete it if space is short. Blocks. Raises BrickFault."""
         if not self._quarantine.keep(self._file(segment, index)):
@@ -315,7 +331,11 @@ class BrickDirectory(ShardFiles):
 
     def list_shards(self) -> Iterator[tuple[SegmentId, ShardIndex]]:
         """List all shards in arbitrary order, skipping other files. Blocks."""
-        for number in range(SHARD_DIRECTORIES):
+        return self.list_shards_from(0)
+
+    def list_shards_from(self, directory: int) -> Iterator[tuple[SegmentId, ShardIndex]]:
+        """Implement `OnDisk`."""
+        for number in range(max(0, directory), SHARD_DIRECTORIES):
             with brick_errors(self._path, "list its shards"):
                 names = os.listdir(f"{self._shards}/{shard_directory(number)}")
             for name in names:
@@ -369,6 +389,7 @@ class BrickDirectory(ShardFiles):
     def _verify(self, fd: int, segment: SegmentId, index: ShardIndex) -> None:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # cached pages say nothing about the state of the disk
         header = self._decode_header(_read(fd, 0, HEADER_BYTES), fd, segment, index)
+        self._transferred += header.shard_length
         for start in range(0, header.shard_length, _VERIFY_BYTES):
             length = min(_VERIFY_BYTES, header.shard_length - start)
             verify_blocks(header.checksums, start, _read(fd, HEADER_BYTES + start, length), header.shard_length)

@@ -20,6 +20,7 @@ import attrs
 
 from dwd.codec.blocks import checksum_of
 from dwd.codec.buffer_pool import Buffer
+from dwd.model.cluster_version import BRICK_INDEX
 from dwd.model.errors import (
     BadRequest,
     BrickFault,
@@ -34,8 +35,10 @@ from dwd.model.errors import (
 )
 from dwd.model.ids import BrickId, NodeId, SegmentId, ShardIndex
 from dwd.model.limits import STORED_BYTES_MAX
+from dwd.model.segment import Segment
 from dwd.model.trace import TRACE, SpanKind, SpanScope
-from dwd.ports import BrickSpace, OnAnotherNode
+from dwd.ports import BrickSpace, DiskTraffic, OnAnotherNode, OnDisk, RebuildTarget
+from dwd.storage.bricks.io.identity import SHARD_DIRECTORIES
 from dwd.system.net.blocking_connection import BlockingConnection
 from dwd.system.net.data_connection import DataConnection, is_declined
 from dwd.system.net.peer_dialer import check_welcome, hello
@@ -46,21 +49,27 @@ from dwd.wire.brick_messages import (
     QUARANTINE_SINCE,
     AskSpace,
     AskTicketKey,
+    AskTraffic,
     BrickReply,
     BrickRequest,
     BrickSpaceReply,
     ListQuarantined,
     ListShards,
+    ListShardsFrom,
+    PrepareShard,
     ProbeBrick,
     QuarantineShard,
     ReadBody,
     ReadShard,
     RemoveShard,
+    RemoveShards,
     RestoreShard,
     ShardBytes,
     ShardNames,
+    ShardPrepared,
     ShardRestored,
     TicketKey,
+    TrafficReply,
     VerifyShard,
     WriteShard,
     decode_brick_reply,
@@ -225,14 +234,15 @@ class BrickConnectionPool:
     def _greet(self, connection: BrickConnection) -> BrickConnection:
         try:
             connection.send(encode_peer(hello(self._credentials, Purpose.BRICKS)), (), _PROBE_S_MAX)
-            connection.protocol = check_welcome(connection.receive(BRICK_BODY_BYTES_MAX, 0)[0]).protocol
+            welcome = check_welcome(connection.receive(BRICK_BODY_BYTES_MAX, 0)[0])
+            connection.protocol, connection.supports = welcome.protocol, welcome.supports
         except DwError:
             connection.close()
             raise
         return connection
 
 
-class RemoteBrick(OnAnotherNode):
+class RemoteBrick(OnAnotherNode, OnDisk, RebuildTarget):
     """The `Brick` implementation for a brick on another node, created by open_remote_brick."""
 
     def __init__(self, pool: BrickConnectionPool, brick: BrickId, uuid: bytes) -> None:
@@ -305,6 +315,37 @@ class RemoteBrick(OnAnotherNode):
         """List all shards in arbitrary order. Blocks. Abandoning the iterator closes its connection."""
         return self._list(ListShards(self._brick, self._uuid))
 
+    def list_shards_from(self, directory: int) -> Iterator[tuple[SegmentId, ShardIndex]]:
+        """Implement `OnDisk`."""
+        if self._supports(BRICK_INDEX):
+            yield from self._list(ListShardsFrom(self._brick, self._uuid, directory))
+        else:
+            yield from (shard for shard in self.list_shards() if shard[0] % SHARD_DIRECTORIES >= directory)
+
+    def remove_shards(self, shards: Sequence[tuple[SegmentId, ShardIndex]]) -> None:
+        """Implement `OnDisk`."""
+        if self._supports(BRICK_INDEX):
+            self._call(RemoveShards(self._brick, self._uuid, tuple(shards)), _REPLY_TIMEOUT_S)
+        else:
+            for segment, index in shards:
+                self.remove_shard(segment, index)
+
+    def traffic(self) -> DiskTraffic | None:
+        """Implement `OnDisk`, with a cluster-wide device number."""
+        if not self._supports(BRICK_INDEX):
+            return None
+        reply, _ = self._exchange(AskTraffic(self._brick, self._uuid), _PROBE_S_MAX, (), None)
+        if not isinstance(reply, TrafficReply):
+            raise BrickFault(f"brick {self._brick} sent an unexpected reply: {type(reply).__name__}")
+        return DiskTraffic(reply.bytes, reply.device and self._pool.node << _DEVICE_BITS | reply.device)
+
+    def prepare_shard(self, segment: Segment, index: ShardIndex, sources: Sequence[ShardIndex]) -> bool:
+        """Implement `RebuildTarget`."""
+        if not self._supports(BRICK_INDEX):
+            return False
+        request = PrepareShard(self._brick, self._uuid, segment, index, tuple(sources))
+        return self._exchange(request, _REPLY_TIMEOUT_S, (), None)[0] == ShardPrepared(is_ready=True)
+
     def quarantine(self, segment: SegmentId, index: ShardIndex) -> bool:
         """Quarantine a shard for a grace period. Blocks.
 
@@ -343,13 +384,19 @@ class RemoteBrick(OnAnotherNode):
 
     # -- Requests and replies ------------------------------------------------------------------------------------------
 
+    def _supports(self, version: int) -> bool:
+        """Return whether the node's release has the requests that came with a cluster version."""
+        connection = self._pool.borrow(self._brick)
+        self._pool.give_back(self._brick, connection)
+        return connection.supports >= version
+
     def _supports_quarantine(self) -> bool:
         """Return whether the node supports quarantine. An older node would disconnect on such a request."""
         connection = self._pool.borrow(self._brick)
         self._pool.give_back(self._brick, connection)
         return connection.protocol >= QUARANTINE_SINCE
 
-    def _list(self, request: ListShards | ListQuarantined) -> Iterator[tuple[SegmentId, ShardIndex]]:
+    def _list(self, request: ListShards | ListShardsFrom | ListQuarantined) -> Iterator[tuple[SegmentId, ShardIndex]]:
         connection = self._pool.borrow(self._brick)
         complete = False
         try:

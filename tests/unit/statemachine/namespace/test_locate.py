@@ -8,8 +8,15 @@ import pytest
 
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import ROOT, InodeNumber, SegmentId
-from dwd.statemachine.namespace.locate import Exposure, exposures, holders, paths, portions, resolve
-from dwd.statemachine.schema import keys
+from dwd.statemachine.namespace.locate import (
+    data_totals,
+    holders,
+    inline_references,
+    paths,
+    portions,
+    references,
+    resolve,
+)
 from dwd.statemachine.schema.commands import FileData, Link, Rename, StoreData, Unlink
 from tests.unit.statemachine.volume import DIRECTORY, LINK, MIRROR, RS, Volume
 
@@ -98,36 +105,21 @@ def test_holders_list_the_live_bytes_of_each_file_in_a_segment(volume: Volume) -
     assert kept.live == 16
 
 
-def test_exposures_count_each_byte_once_by_its_margin(volume: Volume) -> None:
-    """Inline data has its own margin, and each segment is evaluated once."""
+def test_each_extent_is_found_once_from_its_segment_or_as_inline_data(volume: Volume) -> None:
     files = [volume.make(b"%d" % i).number for i in range(3)]
     shared, own = volume.segment(bytes(60), RS), volume.segment(bytes(100), MIRROR)
     volume.do(StoreData(shared, tuple(FileData(n, ((0, 20, 20 * i),)) for i, n in enumerate(files))))
     volume.store_whole(files[1], own, 50)
     volume.write(files[2], 0, bytes(20), inline=True)
-    evaluated: list[SegmentId] = []
-
-    def margin(segment: object) -> int:
-        evaluated.append(segment.id)  # type: ignore[attr-defined]
-        return segment.protection.m  # type: ignore[attr-defined, no-any-return]
-
-    found = list(exposures(volume.state, margin, 9))
-    assert found == [Exposure(files[0], {2: 20}), Exposure(files[1], {2: 20, 1: 100}), Exposure(files[2], {9: 20})]
-    assert evaluated == [shared.id, own.id]
-    assert sum(sum(e.bytes.values()) for e in found[:2]) == volume.state.volume.stored_bytes
-
-
-def test_exposures_skip_a_segment_without_a_record(volume: Volume) -> None:
-    """Reporting it is fsck's job. The other segments are still counted."""
-    file = volume.make(b"file").number
-    volume.write(file, 0, b"abc")
-    first = next(iter(volume.written))
-    raw = volume.store.get(keys.segment(first))
-    assert raw is not None
-    volume.write(file, 10, b"defg")
-    volume.store.delete(keys.segment(first))
-    assert list(exposures(volume.state, lambda _: 7, 9)) == [Exposure(file, {7: 4})]
-    volume.store.put(keys.segment(first), raw)
+    state = volume.state
+    found = [*references(state, shared), *references(state, own), *inline_references(state)]
+    assert [(files.index(number), extent.length) for number, extent, _ in found] == [
+        (0, 20),
+        (1, 20),
+        (1, 100),
+        (2, 20),
+    ]
+    assert [data_totals(state, most, lambda _: None) for most in (3, 4)] == [None, (3, 160)]
 
 
 def test_each_named_inode_gets_a_path_that_resolves_to_it(volume: Volume) -> None:

@@ -47,7 +47,8 @@ CLASSES = {
     "affects only what has no link or reference": """Reap ReleaseUnnamed CloseSession ForgetSegments DropSavedRows
         SuspendSession PurgeTrash RecountTrash MarkJournal""",
     "is applied as Unlink or RemoveDirectory": "UnlinkBy RemoveDirectoryBy",
-    "changes how data is stored or counted": """Relocate MigrateShards ReencodeSegment SetProtection SetPolicy
+    "changes how data is stored or counted": """IndexSegments MigrateSegments UpdateShardQueues
+        Relocate MigrateShards ReencodeSegment SetProtection SetPolicy
         PutConversion DropConversion SetReadLevel SetVolumeReadLevel PutQuota DropQuota ScanQuota PurgeRegionRows""",
     "needs regions, which exclude retention": """Replicate Transfer CreateRegionGroup JoinRegionGroup PutRegion
         LimitRegion PutRealm PromotePartialResync Acked AwaitSync ScheduleCopy DeferCopy SpendToken RestoreShadowed

@@ -107,6 +107,7 @@ from tests.unit.statemachine.schema.examples import (
     command,
     pinned,
 )
+from tests.unit.wire import repair_examples
 
 REGION = PutRegion(
     RegionId(2),
@@ -206,6 +207,7 @@ def test_commands_have_not_changed() -> None:
     later = version_2_examples  # and test_leases.py
     elsewhere = {
         *get_args(LeaseOperation),
+        *map(type, repair_examples.OPERATIONS),
         *map(type, returning_mounts.OPERATIONS),
         *(DissolveRegionGroup, PurgeRegionRows),  # tests/unit/statemachine/geo/test_dissolution.py
         *(MakeUnmetered, ReplaceOnCredit),  # tests/unit/statemachine/namespace/test_quotas.py

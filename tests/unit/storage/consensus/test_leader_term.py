@@ -7,13 +7,13 @@ from typing import Final
 import pytest
 import trio
 
-from dwd.model.errors import NamespaceRefusal
+from dwd.model.errors import BrickFault, NamespaceRefusal
 from dwd.model.ids import BrickId, ShardIndex, Term
 from dwd.model.segment import Segment
 from dwd.statemachine.schema.commands import Command, MigrateShards, OpenEpoch
 from dwd.statemachine.schema.outcomes import Refused
 from dwd.storage.consensus.leader_term import LeaderTerm, deciding_term, still_holds, under
-from dwd.storage.segments.rebuild_batch import Rebuild
+from dwd.storage.segments.rebuilder import Rebuild
 from tests.system_simulation.faults import isolated
 from tests.system_simulation.scripted import simulated
 from tests.unit.fixtures.replicas import Cluster, until
@@ -74,13 +74,13 @@ async def test_the_old_shard_is_deleted_only_while_still_leader(tmp_path: Path, 
 
 
 async def test_an_existing_shard_is_not_replaced_after_the_term_ends(tmp_path: Path) -> None:
-    """Neither in a batch nor alone: an abandoned thread runs under the term of the task that started it."""
+    """An abandoned thread runs under the term of the task that started it."""
     storage, segment, _ = await _node_with_segment(tmp_path)
     before = storage.changes()
     leadership = FakeLeadership()
     leadership.lasts = False
-    with under(leadership.lead()):
-        assert await storage.migration.perform_all([Rebuild(segment, {SHARD: segment.bricks[SHARD]})]) != [True]
+    with under(leadership.lead()), pytest.raises(BrickFault):
+        await storage.migration.perform(Rebuild(segment, {SHARD: segment.bricks[SHARD]}))
     assert storage.changes() == before
 
 

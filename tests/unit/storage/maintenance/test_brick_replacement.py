@@ -23,6 +23,8 @@ from dwd.wire.admin.bricks import BrickRemoveRequest, BrickReplaceRequest, Brick
 from tests.unit.fixtures.admin_node import AdminNode
 from tests.unit.fixtures.storage_node import flip, until
 
+pytestmark = pytest.mark.usefixtures("both_versions")
+
 TWO = BrickId(2)
 
 

@@ -7,17 +7,39 @@ import trio
 import trio.testing
 
 from dwd.codec.budget import Budget
-from dwd.model.units import MIB
-from dwd.storage.maintenance import throttle
-from tests.unit.fixtures.storage_node import StorageNode, without_thread
+from dwd.model.protection import Protection
+from dwd.ports import DiskTraffic
+from dwd.storage.bricks.io.directory import BrickDirectory
+from dwd.storage.maintenance.core import disk_budget
+from tests.unit.fixtures.storage_node import FOUR_TWO, StorageNode, without_thread
 
 _DEADLINE_S = 10.0
+
+
+async def _loaded_node(tmp_path, monkeypatch, mock_clock, *, mode=FOUR_TWO, is_busy=lambda _: True):
+    """Return a node that has lost brick 1, and whose clients transfer 100 KB/s on each busy disk."""
+    storage = StorageNode(tmp_path, bricks=7, protection=mode)
+    await storage.fill(40, 200_000)
+    await storage.destroy(1)
+    for name, value in (("_RATE_MIN", 1000), ("_BURST_BYTES_MIN", 1000), ("_GROWTH", 0)):  # for small, instant disks
+        monkeypatch.setattr(disk_budget, name, value)
+
+    def traffic(brick):
+        return DiskTraffic(brick._transferred + round(100_000 * trio.current_time()) * is_busy(brick.id), 0)
+
+    monkeypatch.setattr(BrickDirectory, "traffic", traffic)
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    mock_clock.autojump_threshold = 0
+    for _ in range(6):  # detect the load first, or healing on these instant disks ends before that
+        await storage.brick_throttle._sample(storage.bricks.online())
+        await trio.sleep(1)
+    return storage
 
 
 async def _scrub_soon(storage: StorageNode) -> None:
     await trio.sleep(_DEADLINE_S / 10)
     storage.scrubber.start()
-    await storage.scrubber.run()
+    await storage.run_scrubs()
 
 
 async def _seconds_to_heal(storage: StorageNode, *, scrubbing: bool) -> float:
@@ -49,17 +71,40 @@ async def test_healing_meets_its_deadline_under_foreground_load(
 ) -> None:
     """This also holds while a scrub shares the budget, and healing takes no more bandwidth than it needs.
 
-    Without a deadline, healing takes much longer.
+    With the default deadline, healing takes much longer.
     """
-    storage = StorageNode(tmp_path, bricks=7)
-    await storage.fill(40, 200_000)
-    await storage.destroy(1)
-    monkeypatch.setattr(throttle, "_BUSY_LIMIT_MAX_BYTES_PER_S", 250_000)  # scaled to the small data set
-    monkeypatch.setattr(storage.throttle, "_foreground", lambda: round(100 * MIB * trio.current_time()))
-    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
-    mock_clock.autojump_threshold = 0
+    storage = await _loaded_node(tmp_path, monkeypatch, mock_clock)
     storage.throttle.budget = Budget(deadline_s=deadline_s)
-    await storage.throttle.spend(0, 0)  # detect the load first, or healing on these instant disks ends before that
     assert min_s < await _seconds_to_heal(storage, scrubbing=scrubbing) <= max_s
     assert storage.healer.status().state == "whole"
     await storage.check_intact()
+
+
+async def test_data_without_redundancy_does_not_yield_to_clients(tmp_path, monkeypatch, mock_clock):
+    storage = await _loaded_node(tmp_path, monkeypatch, mock_clock, mode=Protection(4, 1))
+    assert await _seconds_to_heal(storage, scrubbing=False) < 1
+    await storage.check_intact()
+
+
+async def test_a_busy_disk_does_not_slow_work_on_other_disks(tmp_path, monkeypatch, mock_clock):
+    storage = await _loaded_node(tmp_path, monkeypatch, mock_clock, is_busy=lambda brick: brick == 2)
+    seconds = []
+    for bricks in ([3, 4], [2, 3]):
+        began = trio.current_time()
+        for _ in range(10):
+            await storage.brick_throttle.spend(bricks, 50_000)
+        seconds.append(trio.current_time() - began)
+    assert seconds == [0, pytest.approx(8, abs=1.5)]
+    assert storage.brick_throttle.limited_disks() == 1
+
+
+@pytest.mark.parametrize(("bytes_per_s", "is_late"), [(50, True), (5000, False)])
+async def test_a_rate_that_would_miss_the_default_deadline_is_reported(
+    tmp_path, monkeypatch, mock_clock, bytes_per_s, is_late
+):
+    storage = await _loaded_node(tmp_path, monkeypatch, mock_clock)
+    storage.throttle.budget = Budget(bytes_per_s=bytes_per_s)
+    with trio.move_on_after(2_000_000 / bytes_per_s):
+        await storage.healer.heal()
+    assert storage.healer.status().waiting_segments
+    assert ("will miss its deadline of 24 h" in storage.healer.deadline_problem()) == is_late

@@ -27,13 +27,15 @@ from dwd.storage.bricks.io.directory import BrickDirectory
 from dwd.storage.consensus.role import NodeRole
 from dwd.storage.files.space import SpaceTracker
 from dwd.storage.files.writer import FileWriter
-from dwd.storage.maintenance.gc import GarbageCollector, ShardFile
+from dwd.storage.maintenance.gc import GarbageCollector
+from dwd.storage.maintenance.shard_queues import ShardFile
 from dwd.storage.maintenance.unknown_shards import SWEPT_MAX
 from dwd.storage.segments.segments import new_buffer
 from dwd.wire.messages import Store
 from tests.harness.virtual_time import Gate
-from tests.unit.fixtures.lone_hooks import backup_holds
 from tests.unit.fixtures.storage_node import LENGTH, NoSpaceKeeper, StorageNode, until
+
+pytestmark = pytest.mark.usefixtures("both_versions")
 
 
 def _make_orphan(storage: StorageNode, segment: SegmentId, brick: int, index: int, source: SegmentId) -> Path:
@@ -73,7 +75,7 @@ async def test_a_missing_brick_does_not_block_collection(tmp_path: Path) -> None
     assert list(storage.state.segments(b"G")) == []
     await storage.bring_back(4)
     assert len(storage.files() - storage.named()) == 1
-    await storage.garbage.sweep(BrickId(4), at_once=True)
+    await storage.sweeper.sweep(BrickId(4), at_once=True)
     assert storage.garbage.status().unreferenced_removed == 1
     await storage.check_intact()
 
@@ -91,7 +93,7 @@ async def test_a_failing_brick_does_not_block_collection(tmp_path: Path, monkeyp
         patch.setattr(storage.bricks.find(BrickId(2)), "remove_shard", fail)
         await storage.garbage.collect()
     assert storage.garbage.status().shards_left == 1
-    await storage.garbage.sweep(BrickId(2), at_once=True)
+    await storage.sweeper.sweep(BrickId(2), at_once=True)
     assert storage.files() == set()
 
 
@@ -126,15 +128,15 @@ async def test_a_sweep_removes_only_unreferenced_shards(tmp_path: Path) -> None:
     ]
     storage.segments.in_flight.add(unrecorded)
     for number in range(1, 8):
-        await storage.garbage.sweep(BrickId(number), at_once=True)
+        await storage.sweeper.sweep(BrickId(number), at_once=True)
     assert [path.exists() for path in orphans] == [True, False, False]
     storage.segments.in_flight.clear()
     with storage.claims.claim(unrecorded):
-        await storage.garbage.sweep(BrickId(1), at_once=True)
+        await storage.sweeper.sweep(BrickId(1), at_once=True)
     assert orphans[0].exists()
     _free(storage, 1)
     for number in range(1, 8):
-        await storage.garbage.sweep(BrickId(number), at_once=True)
+        await storage.sweeper.sweep(BrickId(number), at_once=True)
     assert {shard[1] for shard in storage.files()} == {segment}
     assert not orphans[0].exists()
 
@@ -144,13 +146,15 @@ async def test_a_periodic_sweep_rechecks_an_orphan_before_removing_it(tmp_path: 
     storage = StorageNode(tmp_path)
     segment = (await storage.fill(1))[0]
     _make_orphan(storage, segment_id(storage.metadata.epoch, 99), 1, 0, segment)
-    found = [orphan for n in range(1, 7) for orphan in await storage.garbage.sweep(BrickId(n), at_once=False)]
+    for number in range(1, 7):
+        await storage.sweeper.sweep(BrickId(number), at_once=False)
+    found = list(storage.sweeper.strays.waiting)
     assert [(s.brick, s.segment) for s in found] == [(1, segment_id(storage.metadata.epoch, 99))]
     storage.segments.in_flight.add(found[0].segment)
-    await storage.garbage.remove_unreferenced(found)
+    await storage.sweeper.strays.remove_unreferenced(found)
     assert len(storage.files()) == 7
     storage.segments.in_flight.clear()
-    await storage.garbage.remove_unreferenced(found)
+    await storage.sweeper.strays.remove_unreferenced(found)
     await storage.check_intact()
 
 
@@ -161,7 +165,7 @@ async def test_a_leftover_shard_of_a_forgotten_segment_is_swept(tmp_path: Path) 
     _free(storage, 1)
     storage.do(ForgetSegments((segment,)))
     for number in range(1, 7):
-        await storage.garbage.sweep(BrickId(number), at_once=True)
+        await storage.sweeper.sweep(BrickId(number), at_once=True)
     assert storage.files() == set()
 
 
@@ -172,8 +176,8 @@ async def test_bricks_are_swept_at_startup_and_when_they_return(
     segment = (await storage.fill(1))[0]
     orphan = _make_orphan(storage, segment_id(storage.metadata.epoch, 99), 1, 0, segment)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.garbage.run_sweeps)
-        await storage.garbage.swept.wait()
+        nursery.start_soon(storage.sweeper.run)
+        await storage.sweeper.swept.wait()
         assert not orphan.exists()
         await storage.hide(3)
         hidden = storage.directory / "hidden-3" / "shards" / "63" / f"{segment_id(storage.metadata.epoch, 99):016x}.0"
@@ -195,9 +199,9 @@ async def test_a_cancelled_sweep_leaks_no_open_directory(
     async def hang_forever(*_: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(storage.garbage, "_unreferenced_in", hang_forever)
+    monkeypatch.setattr(storage.sweeper, "_examine", hang_forever)
     with trio.move_on_after(0.3) as scope:
-        await storage.garbage.sweep(BrickId(1), at_once=True)
+        await storage.sweeper.sweep(BrickId(1), at_once=True)
     assert scope.cancelled_caught
     gc.collect()
 
@@ -210,11 +214,8 @@ def _indices_on(storage: StorageNode, segment: SegmentId, brick: int) -> list[Sh
 
 def _cluster_collector(storage: StorageNode, *, is_leader: bool) -> GarbageCollector:
     """Return the collector of node 1 in a multi-node cluster."""
-    space = cast("SpaceTracker", NoSpaceKeeper())
     role = NodeRole(NodeId(1), lambda: is_leader, lambda: False)
-    return GarbageCollector(
-        storage.metadata, storage.segments, space, storage.claims, role, holds=backup_holds(storage.metadata)
-    )
+    return storage.collector(role)
 
 
 async def test_a_node_sweeps_only_orphans_of_its_own_epochs(tmp_path: Path) -> None:
@@ -232,15 +233,15 @@ async def test_a_node_sweeps_only_orphans_of_its_own_epochs(tmp_path: Path) -> N
     _register(storage, NodeAdminState.ACTIVE)
     for is_leader in (False, True):
         collector = _cluster_collector(storage, is_leader=is_leader)
-        assert [collector.is_collectable(file) for file in (before, ours, theirs)] == [True, True, False]
+        assert [collector.sweeper.strays.is_collectable(file) for file in (before, ours, theirs)] == [True, True, False]
     storage.do(OpenEpoch(NodeId(2)))
-    assert not _cluster_collector(storage, is_leader=False).is_collectable(theirs)
-    assert _cluster_collector(storage, is_leader=True).is_collectable(theirs)
+    assert not _cluster_collector(storage, is_leader=False).sweeper.strays.is_collectable(theirs)
+    assert _cluster_collector(storage, is_leader=True).sweeper.strays.is_collectable(theirs)
     theirs = ShardFile(BrickId(1), segment_id(Epoch(4), 99), ShardIndex(0))
-    assert not _cluster_collector(storage, is_leader=True).is_collectable(theirs)
+    assert not _cluster_collector(storage, is_leader=True).sweeper.strays.is_collectable(theirs)
     _register(storage, NodeAdminState.REMOVED)
-    assert not _cluster_collector(storage, is_leader=False).is_collectable(theirs)
-    assert _cluster_collector(storage, is_leader=True).is_collectable(theirs)
+    assert not _cluster_collector(storage, is_leader=False).sweeper.strays.is_collectable(theirs)
+    assert _cluster_collector(storage, is_leader=True).sweeper.strays.is_collectable(theirs)
     assert storage.state.find_segment(source) is not None
 
 
@@ -252,11 +253,12 @@ async def test_only_the_leader_sweeps_shards_of_a_recorded_segment(tmp_path: Pat
     other = next(brick for brick in range(1, 8) if brick not in segment.bricks)
     path = _make_orphan(storage, segment.id, other, 0, segment.id)
     orphan = ShardFile(BrickId(other), segment.id, ShardIndex(0))
-    assert not _cluster_collector(storage, is_leader=False).is_collectable(orphan)
+    assert not _cluster_collector(storage, is_leader=False).sweeper.strays.is_collectable(orphan)
     leader = _cluster_collector(storage, is_leader=True)
-    assert await leader.sweep(BrickId(other), at_once=True) == [orphan]
+    await leader.sweeper.sweep(BrickId(other), at_once=True)
+    assert list(leader.sweeper.strays.waiting) == [orphan]
     assert path.exists()
-    await leader.remove_unreferenced([orphan])
+    await leader.sweeper.strays.remove_unreferenced([orphan])
     assert not path.exists()
 
 
@@ -270,14 +272,11 @@ async def test_a_new_leader_sweeps_the_orphans_of_its_predecessor(
     other = next(brick for brick in range(1, 8) if brick not in segment.bricks)
     path = _make_orphan(storage, segment.id, other, 0, segment.id)
     is_leader = [False]
-    space = cast("SpaceTracker", NoSpaceKeeper())
     role = NodeRole(NodeId(1), lambda: is_leader[0], lambda: False)
-    collector = GarbageCollector(
-        storage.metadata, storage.segments, space, storage.claims, role, holds=backup_holds(storage.metadata)
-    )
+    collector = storage.collector(role)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(collector.run_sweeps)
-        await collector.swept.wait()
+        nursery.start_soon(collector.sweeper.run)
+        await collector.sweeper.swept.wait()
         await trio.sleep(100)
         assert path.exists()
         is_leader[0] = True
@@ -292,8 +291,8 @@ async def test_a_failed_brick_operation_triggers_a_sweep(tmp_path: Path, virtual
     storage = StorageNode(tmp_path)
     segment = (await storage.fill(1))[0]
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.garbage.run_sweeps)
-        await storage.garbage.swept.wait()
+        nursery.start_soon(storage.sweeper.run)
+        await storage.sweeper.swept.wait()
         orphan = _make_orphan(storage, segment_id(storage.metadata.epoch, 99), 1, 0, segment)
         await trio.sleep(200)
         assert orphan.exists()
@@ -321,8 +320,8 @@ async def test_leftover_shards_of_an_abandoned_segment_are_swept_soon(
 
     monkeypatch.setattr(BrickDirectory, "remove_shard", remove)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.garbage.run_sweeps)
-        await storage.garbage.swept.wait()
+        nursery.start_soon(storage.sweeper.run)
+        await storage.sweeper.swept.wait()
         segment = await storage.segments.write(storage.metadata.new_segment_id(), new_buffer(LENGTH), LENGTH)
         storage.segments.in_flight.discard(segment.id)
         await storage.segments.abandon((segment,))
@@ -343,8 +342,8 @@ async def test_shards_of_a_refused_store_are_swept_after_its_mount_is_gone(
     ended = SessionId(b"a session that ended")
     request = Store(RequestNumber(1), RequestNumber(0), (FileData(InodeNumber(99), ((0, LENGTH, 0),)),), durable=False)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.garbage.run_sweeps)
-        await storage.garbage.swept.wait()
+        nursery.start_soon(storage.sweeper.run)
+        await storage.sweeper.swept.wait()
         with monkeypatch.context() as patch:
             patch.setattr(storage.log, "pump", logged.set)
             async with trio.open_nursery() as mount:
@@ -374,8 +373,8 @@ async def test_a_failed_orphan_removal_is_retried(
     async with trio.open_nursery() as nursery:
         with monkeypatch.context() as patch:
             patch.setattr(storage.segments.quarantine, "put", fail)
-            nursery.start_soon(storage.garbage.run_sweeps)
-            await storage.garbage.swept.wait()
+            nursery.start_soon(storage.sweeper.run)
+            await storage.sweeper.swept.wait()
         assert tries
         assert orphan.exists()
         with trio.fail_after(200):
@@ -394,8 +393,8 @@ async def test_a_shard_in_flight_during_a_sweep_is_checked_again(
     orphan = _make_orphan(storage, unrecorded, 1, 0, segment)
     storage.segments.in_flight.add(unrecorded)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.garbage.run_sweeps)
-        await storage.garbage.swept.wait()
+        nursery.start_soon(storage.sweeper.run)
+        await storage.sweeper.swept.wait()
         await trio.sleep(100)
         assert orphan.exists()
         storage.segments.in_flight.clear()
@@ -421,11 +420,12 @@ async def test_orphan_removal_is_postponed_without_a_leader(tmp_path: Path, monk
 
     with monkeypatch.context() as patch:
         patch.setattr(storage.metadata, "refresh", fail_without_leader)
-        left = await collector.sweep(BrickId(1), at_once=True)
+        await collector.sweeper.sweep(BrickId(1), at_once=True)
+        left = list(collector.sweeper.strays.waiting)
         assert left == [ShardFile(BrickId(1), unrecorded, ShardIndex(0))]
-        assert await collector.remove_unreferenced(left) == left
+        assert await collector.sweeper.strays.remove_unreferenced(left) == left
     assert path.exists()
-    assert await collector.remove_unreferenced(left) == []
+    assert await collector.sweeper.strays.remove_unreferenced(left) == []
     assert not path.exists()
 
 
@@ -444,7 +444,8 @@ async def test_the_leader_retries_shards_that_it_could_not_remove(tmp_path: Path
     await leader.remove_left()
     await storage.bring_back(4)
     assert len(storage.files()) == 1
-    assert await leader.sweep(BrickId(4), at_once=True) == []
+    await leader.sweeper.sweep(BrickId(4), at_once=True)
+    assert list(leader.sweeper.strays.waiting) == []
     assert len(storage.files()) == 1
     await leader.remove_left()
     assert storage.files() == set()
@@ -464,9 +465,9 @@ async def test_numerous_unknown_shards_stay_until_they_are_purged(tmp_path: Path
     source = next(iter(storage.state.segments(b"S"))).id
     paths = [_make_orphan(storage, storage.metadata.new_segment_id(), brick, 0, source) for _ in range(count)]
     await storage.metadata.renew_epoch()
-    await storage.garbage.sweep(brick, at_once=True)
+    await storage.sweeper.sweep(brick, at_once=True)
     kept = count if count > SWEPT_MAX else 0
-    assert sum(map(Path.exists, paths)) == sum(storage.garbage.kept_unknown().values()) == kept
-    storage.garbage.purge_unknown()
-    await storage.garbage.sweep(brick, at_once=True)
-    assert (any(map(Path.exists, paths)), storage.garbage.kept_unknown()) == (False, {})
+    assert sum(map(Path.exists, paths)) == sum(storage.sweeper.kept_unknown().values()) == kept
+    storage.sweeper.purge_unknown()
+    await storage.sweeper.round()
+    assert (any(map(Path.exists, paths)), storage.sweeper.kept_unknown()) == (False, {})

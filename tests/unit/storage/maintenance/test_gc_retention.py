@@ -29,6 +29,7 @@ from dwd.storage.files.space import AvailableSpace
 from dwd.storage.maintenance.brick_checks import drain_cost, loss_cost, with_awaited
 from dwd.storage.maintenance.core.conversion_plan import plan_upgrade
 from dwd.storage.maintenance.fsck import Findings, Fsck
+from dwd.storage.maintenance.loss_impact import BadShards
 from dwd.storage.segments.segments import new_buffer
 from dwd.wire.region_messages import FetchFiles, FetchSegment
 from tests.unit.fixtures.storage_node import LENGTH, NoSpaceKeeper, StorageNode
@@ -42,9 +43,10 @@ async def test_an_orphan_that_cannot_be_quarantined_is_kept(tmp_path: Path, monk
     storage.restart()
     with monkeypatch.context() as patch:
         patch.setattr(BrickDirectory, "quarantine", lambda *_: False)
-        left = await storage.garbage.sweep(BrickId(1), at_once=True)
+        await storage.sweeper.sweep(BrickId(1), at_once=True)
+    left = list(storage.sweeper.strays.waiting)
     assert ([file.segment for file in left], len(storage.files())) == ([unrecorded.id], 6)
-    assert await storage.garbage.remove_unreferenced(left) == []
+    assert await storage.sweeper.strays.remove_unreferenced(left) == []
     assert len(storage.files()) == 5
 
 
@@ -160,7 +162,7 @@ async def test_drain_and_loss_costs_count_segments_pinned_for_a_region(tmp_path:
     _remove(storage, b"file", number)
     assert drain_cost(storage.state, BrickId(1), (), {}, lambda _: None).awaited == 1
     assert "shards of 1 segments" in with_awaited(
-        "", loss_cost(storage.state, BrickId(1), (), lambda _: (), lambda _: None).awaited
+        "", loss_cost(storage.state, BrickId(1), (), BadShards(), BadShards(), lambda _: None).awaited
     )
     storage.do(Acked(TWO, storage.state.index))
     assert not drain_cost(storage.state, BrickId(1), (), {}, lambda _: None).awaited

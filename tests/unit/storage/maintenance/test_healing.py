@@ -14,7 +14,9 @@ from dwd.model.topology import BrickAdminState
 from dwd.statemachine.schema.commands import Command, MigrateShards, SetAttributes
 from dwd.storage.maintenance.healing import Healer
 from tests.harness.time_limits import HANG_S
-from tests.unit.fixtures.storage_node import GRACE_S, LENGTH, StorageNode, flip, until
+from tests.unit.fixtures.storage_node import GRACE_S, LENGTH, StorageNode, flip, migrated, until
+
+pytestmark = pytest.mark.usefixtures("both_versions")
 
 
 async def test_a_healthy_volume_needs_no_healing(tmp_path: Path) -> None:
@@ -63,8 +65,8 @@ async def test_the_least_protected_segments_are_healed_first(tmp_path: Path) -> 
     order: list[int] = []
 
     def record_order(command: Command) -> None:
-        if isinstance(command.operation, MigrateShards):
-            order.append(missing[command.operation.segment])
+        if migrated(command):
+            order.extend(missing[segment] for segment in migrated(command))
 
     storage.log.before = record_order
     await storage.healer.heal()
@@ -118,7 +120,7 @@ async def test_a_returned_brick_receives_only_its_missing_shards(tmp_path: Path)
     await storage.bring_back(4)
     returned = storage.changes()
     await storage.healer.heal()
-    await storage.garbage.sweep(BrickId(4), at_once=True)
+    await storage.sweeper.sweep(BrickId(4), at_once=True)
     await storage.check_intact()
     assert storage.healer.status().shards_rebuilt == 2
     after = storage.changes()
@@ -174,9 +176,9 @@ async def test_damage_found_by_a_read_is_repaired_in_place(tmp_path: Path) -> No
     flip(path)
     await storage.check_bytes()
     assert storage.healer.status().repairing.waiting == 1
-    assert [storage.healer.bad_shards()(record) for record in storage.state.segments(b"S") if record.id == segment] == [
-        {1}
-    ]
+    assert [
+        (await storage.healer.bad_shards())(record) for record in storage.state.segments(b"S") if record.id == segment
+    ] == [{1}]
     assert await storage.healer.repairer.repair_all() == {}
     assert path.read_bytes() == intact
     assert storage.healer.status().repairing.repaired == 1
@@ -227,10 +229,10 @@ async def test_a_false_damage_report_causes_no_write(tmp_path: Path) -> None:
 async def test_the_repair_queue_is_bounded(tmp_path: Path) -> None:
     """A badly damaged brick must not exhaust memory. Dropped damage is found again later."""
     storage = StorageNode(tmp_path)
-    for _ in range(5000):
+    for _ in range(17_000):
         storage.healer.damaged(storage.metadata.new_segment_id(), ShardIndex(0))
     assert storage.healer.status().repairing.waiting == 4096
-    assert storage.healer.status().repairing.dropped == 5000 - 4096
+    assert storage.healer.status().repairing.dropped == 17_000 - 16_384
 
 
 async def test_a_lost_segment_does_not_block_healing_of_others(tmp_path: Path) -> None:
@@ -302,7 +304,7 @@ async def test_a_crash_before_the_record_update_leaves_only_an_orphan(tmp_path: 
         pass
 
     def kill(command: Command) -> None:
-        if isinstance(command.operation, MigrateShards):
+        if migrated(command):
             raise Killed
 
     storage.log.before = kill
@@ -313,7 +315,7 @@ async def test_a_crash_before_the_record_update_leaves_only_an_orphan(tmp_path: 
     assert storage.files() - storage.named()
     storage.restart()
     for number in storage.bricks.online():
-        await storage.garbage.sweep(number, at_once=True)
+        await storage.sweeper.sweep(number, at_once=True)
     assert storage.files() == storage.named()
     await storage.healer.heal()
     await storage.check_intact()
@@ -327,10 +329,10 @@ async def test_a_rebuilt_shard_is_removed_if_its_segment_was_freed(tmp_path: Pat
     overtaken: list[int] = []
 
     def overtake(command: Command) -> None:
-        if isinstance(command.operation, MigrateShards) and not overtaken:
-            overtaken.append(command.operation.segment)
+        if migrated(command) and not overtaken:
+            overtaken.append(migrated(command)[0])
             storage.log.before = lambda _: None
-            victim = next(n for n in storage.model if _segment_of(storage, n) == command.operation.segment)
+            victim = next(n for n in storage.model if _segment_of(storage, n) == migrated(command)[0])
             storage.do(SetAttributes(victim, size=0))
             storage.model[victim] = b""
 
@@ -413,8 +415,8 @@ async def test_losing_another_brick_ends_the_healing_round(tmp_path: Path) -> No
     done: list[int] = []
 
     def lose(command: Command) -> None:
-        if isinstance(command.operation, MigrateShards):
-            done.append(command.operation.segment)
+        if migrated(command):
+            done.append(migrated(command)[0])
             if len(done) == 1:
                 storage.bricks.detach(BrickId(2))
 

@@ -13,6 +13,8 @@ from dwd.model.topology import Level
 from dwd.statemachine.schema.commands import PutBrick
 from tests.unit.fixtures.storage_node import FOUR_TWO, GRACE_S, StorageNode, until
 
+pytestmark = pytest.mark.usefixtures("both_versions")
+
 _TWO_TWO = Protection(2, 2)
 
 
@@ -51,7 +53,7 @@ async def test_copies_are_spread_again_after_a_short_node_outage(
         assert _max_shards_per_location(storage, locations) == 2
         with monkeypatch.context() as patch:
             if in_flight:
-                patch.setattr(storage.rebalancer, "_chunks", lambda: iter(()))
+                patch.setattr(storage.rebalancer, "_spread", trio.lowlevel.checkpoint)
             await storage.bring_back(3)
             await trio.testing.wait_all_tasks_blocked()
         virtual_clock.jump(60 if in_flight else 0)

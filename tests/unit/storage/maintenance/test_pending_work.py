@@ -1,8 +1,11 @@
 """The healer and the sweeper report pending work from the moment of a fault until it is corrected."""
 
+import pytest
 import trio
 
 from tests.unit.fixtures.storage_node import StorageNode, until
+
+pytestmark = pytest.mark.usefixtures("both_versions")
 
 
 async def test_a_repair_is_pending_until_every_shard_is_rebuilt(tmp_path):
@@ -22,8 +25,8 @@ async def test_a_repair_is_pending_until_every_shard_is_rebuilt(tmp_path):
 async def test_a_sweep_is_pending_at_the_start_and_after_a_brick_returns(tmp_path):
     storage = StorageNode(tmp_path, bricks=6)
     await storage.fill(1)
-    assert storage.garbage.pending_sweeps() == 6
-    await storage.garbage._sweep_round()
-    assert storage.garbage.pending_sweeps() == 0
+    assert storage.sweeper.pending() == 6
+    await storage.sweeper.round()
+    assert storage.sweeper.pending() == 0
     storage.segments.brick_set.renew(2)
-    assert storage.garbage.pending_sweeps() == 1
+    assert storage.sweeper.pending() == 1

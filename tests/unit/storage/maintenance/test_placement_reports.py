@@ -20,6 +20,8 @@ from dwd.wire.admin.protection import WhatIfLoseRequest, WhatIfReport, WhereRepo
 from tests.unit.fixtures.admin_node import AdminNode
 from tests.unit.fixtures.storage_node import DIRECTORY, LENGTH
 
+pytestmark = pytest.mark.usefixtures("both_versions")
+
 
 @pytest.fixture
 async def admin(tmp_path: Path) -> AsyncIterator[AdminNode]:

@@ -14,8 +14,8 @@ from dwd.model.topology import BrickAdminState
 from dwd.model.units import GIB, MIB
 from dwd.ports import Brick, BrickSpace
 from dwd.storage.bricks import calls
-from dwd.storage.bricks.inventory import ShardInventory
 from dwd.storage.bricks.io.directory import open_brick
+from dwd.storage.maintenance import presence
 from tests.unit.fixtures.storage_node import FOUR_TWO, LENGTH, VOLUME, StorageNode, flip, until
 from tests.unit.storage.maintenance.core.compaction import plan_compaction
 
@@ -111,14 +111,14 @@ async def test_healing_survives_a_brick_removal_during_the_inventory(
     storage: StorageNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: this crashed the daemon."""
-    take = ShardInventory.take
+    shards_on = presence.shards_on
 
-    async def take_and_remove(inventory: ShardInventory, brick: Brick) -> None:
-        await take(inventory, brick)
+    def list_and_remove(brick: Brick):
         if brick.id == 1:
             storage.bricks.detach(BrickId(6))
+        return shards_on(brick)
 
-    monkeypatch.setattr(ShardInventory, "take", take_and_remove)
+    monkeypatch.setattr(presence, "shards_on", list_and_remove)
     await storage.healer.heal()
     assert storage.healer.status().surveyed
 

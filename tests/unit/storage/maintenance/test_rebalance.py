@@ -11,9 +11,11 @@ from dwd.model.ids import BrickId, NodeId
 from dwd.model.protection import Protection
 from dwd.model.topology import BrickAdminState, Level, default_domain
 from dwd.placement.usage import holdings, shard_bytes
-from dwd.statemachine.schema.commands import Command, MigrateShards, PutBrick
+from dwd.statemachine.schema.commands import PutBrick
 from dwd.system.runtime.waiting import Wakeup
 from tests.unit.fixtures.storage_node import GRACE_S, StorageNode, flip, until
+
+pytestmark = pytest.mark.usefixtures("both_versions")
 
 
 def _shards_on(storage: StorageNode, brick: int) -> int:
@@ -52,18 +54,16 @@ async def test_a_drain_without_a_target_brick_waits(tmp_path: Path) -> None:
 
 async def test_reactivating_a_brick_stops_its_drain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The remaining shards stay, and the status no longer lists the drain."""
-    monkeypatch.setattr("dwd.storage.maintenance.rebalance._CHUNK", 1)
+    monkeypatch.setattr("dwd.statemachine.cluster.holdings._CHUNK", 1)
     storage = StorageNode(tmp_path, bricks=7)
     await storage.fill(6)
     before = _shards_on(storage, 3)
     storage.stand(3, BrickAdminState.DRAINING)
 
-    def reactivate(command: Command) -> None:
-        if isinstance(command.operation, MigrateShards):
-            storage.log.before = lambda _: None
-            storage.stand(3, BrickAdminState.ACTIVE)
+    async def reactivate(_: object) -> None:
+        storage.stand(3, BrickAdminState.ACTIVE)
 
-    storage.log.before = reactivate
+    monkeypatch.setattr(storage.migration, "admit", reactivate)
     await storage.rebalancer.drain()
     assert _shards_on(storage, 3) == before - 1
     assert storage.rebalancer.status().draining == {}
@@ -96,7 +96,7 @@ async def test_rebalancing_onto_a_new_brick_moves_close_to_the_minimum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new brick gets its share even if the scan is chunked. At most 1.2 times the minimum is moved."""
-    monkeypatch.setattr("dwd.storage.maintenance.rebalance._CHUNK", 4)
+    monkeypatch.setattr("dwd.statemachine.cluster.holdings._CHUNK", 4)
     storage = StorageNode(tmp_path)
     await storage.fill(14, 4096)
     total = sum(holdings(storage.state.segments(b"S")).by_brick.values())
@@ -153,7 +153,7 @@ async def test_a_brick_that_returns_after_the_grace_period_is_refilled(
         nursery.cancel_scope.cancel()
     assert max(left) > 0
     for number in storage.bricks.online():
-        await storage.garbage.sweep(number, at_once=True)
+        await storage.sweeper.sweep(number, at_once=True)
     await storage.check_intact()
 
 
@@ -214,7 +214,7 @@ async def test_the_mover_drains_and_rebalances_in_the_background(
         storage.stand(5, BrickAdminState.DRAINING)
     storage.stand(5, BrickAdminState.ACTIVE)
     for number in storage.bricks.online():
-        await storage.garbage.sweep(number, at_once=True)
+        await storage.sweeper.sweep(number, at_once=True)
     await storage.check_intact()
 
 

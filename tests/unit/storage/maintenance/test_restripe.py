@@ -12,6 +12,8 @@ from dwd.placement.capacity import reserve_bytes
 from dwd.ports import BrickSpace
 from tests.unit.fixtures.storage_node import FOUR_TWO, GRACE_S, StorageNode
 
+pytestmark = pytest.mark.usefixtures("both_versions")
+
 
 async def _modes_after_healing(storage: StorageNode) -> set[tuple[Protection, Protection | None]]:
     """Heal until no work is left, and return the (current, wanted) protections of all segments."""

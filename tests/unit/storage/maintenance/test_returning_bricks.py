@@ -11,6 +11,8 @@ from dwd.model.ids import BrickId
 from dwd.model.topology import BrickAdminState
 from tests.unit.fixtures.storage_node import LENGTH, StorageNode
 
+pytestmark = pytest.mark.usefixtures("both_versions")
+
 
 async def test_a_read_probes_offline_bricks_before_it_fails(tmp_path: Path) -> None:
     """No other probe has run since the brick returned."""
@@ -74,7 +76,7 @@ async def test_missing_shards_that_cannot_be_rebuilt_stay_tracked(tmp_path: Path
     for _ in range(3):
         await storage.healer.heal()
         assert (storage.healer.status().state, storage.healer.status().no_brick) == ("waiting", 2)
-    assert [len(storage.healer.bad_shards()(segment)) for segment in storage.state.segments(b"S")] == [1, 1]
+    assert [len((await storage.healer.bad_shards())(segment)) for segment in storage.state.segments(b"S")] == [1, 1]
     storage.stand(2, BrickAdminState.ACTIVE)
     await storage.healer.heal()
     await storage.check_intact()

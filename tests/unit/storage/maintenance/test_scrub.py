@@ -5,21 +5,23 @@ from pathlib import Path
 import pytest
 import trio
 
+from dwd.codec.budget import Budget
 from dwd.model.protection import Protection
 from dwd.model.units import DAY_S, NS_PER_S
 from dwd.monitoring.status import shown_scrub
 from dwd.statemachine.schema.commands import SetProtection
-from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.maintenance.scrub import Scrubber
 from dwd.wire.admin.protocol import Progress
-from tests.unit.fixtures.storage_node import LENGTH, StorageNode, TrioClock, flip
+from tests.unit.fixtures.storage_node import LENGTH, StorageNode, flip, without_thread
+
+pytestmark = pytest.mark.usefixtures("both_versions")
 
 
 async def _run_full_pass(storage: StorageNode) -> list[Progress]:
     """Run a pass like `dwd scrub start --wait`, and return its progress reports."""
     shown: list[Progress] = []
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.scrubber.run)
+        nursery.start_soon(storage.run_scrubs)
         storage.scrubber.start()
         await storage.scrubber.wait(shown.append)
         nursery.cancel_scope.cancel()
@@ -106,67 +108,62 @@ async def test_shards_on_an_offline_brick_do_not_count_as_damaged(tmp_path: Path
     assert storage.scrubber.status().damaged == 0
 
 
-async def test_a_pass_resumes_after_a_restart(tmp_path: Path) -> None:
-    """It continues with the segment after the last checkpoint."""
-    storage = StorageNode(tmp_path)
-    await storage.fill(5)
-    storage.scrubber._last_recorded = (float("-inf"), 0)
-    storage.scrubber.start()
-    await storage.scrubber.count()
-    await storage.scrubber.step()
-    assert storage.scrubber.status().segments == 4
-    storage.restart()
-    status = storage.scrubber.status()
-    assert (status.segments, status.running, status.hurried) == (4, True, False)
-    await storage.scrubber.count()
-    assert storage.scrubber.status().bytes_left == status.bytes // 4
-    await storage.scrubber._read(storage.scrubber._pass, storage.scrubber._after(storage.scrubber._pass.cursor)[0])
-    assert storage.scrubber.status().bytes_left == 0
-
-
-class _InstantSegments:
-    """Segments that verify instantly, so that the clock can autojump."""
-
-    def __init__(self) -> None:
-        self.bricks: dict[int, object] = {}
-        self.brick_set = Bricks()
-        self.at: list[float] = []
-
-    async def verify(self, _: object) -> list[object]:
-        """Record the time of the call."""
-        self.at.append(trio.current_time())
-        return []
-
-
-async def test_a_pass_is_spread_evenly_over_the_scrub_period(
-    tmp_path: Path, mock_clock: trio.testing.MockClock
-) -> None:
-    """There are no bursts, the pass ends before the deadline, and the next pass starts on time."""
+async def _paced_node(tmp_path, monkeypatch, mock_clock):
+    """Return a node with 40 segments and a period of one day, and the times at which each brick is read."""
     storage = StorageNode(tmp_path)
     await storage.fill(40, 1000)
+    reads, verify = {brick: [] for brick in storage.bricks.online()}, storage.segments.verify_shard
+
+    async def timed(segment, index):
+        reads[segment.bricks[index]].append(trio.current_time())
+        return await verify(segment, index)
+
+    monkeypatch.setattr(storage.segments, "verify_shard", timed)
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
+    monkeypatch.setattr(Scrubber, "_period_s", DAY_S)
     mock_clock.autojump_threshold = 0
-    instant = _InstantSegments()
-    scrubber = Scrubber(
-        storage.metadata, instant, storage.mixed_converter, storage.throttle, TrioClock(), period_s=DAY_S, after_pass=()
-    )  # type: ignore[arg-type]
+    return storage, reads
+
+
+async def test_a_pass_resumes_after_a_restart(tmp_path, monkeypatch, mock_clock):
+    storage, reads = await _paced_node(tmp_path, monkeypatch, mock_clock)
+    with trio.move_on_after(0.5 * DAY_S):
+        await storage.run_scrubs()
+    before = storage.scrubber.status()
+    storage.restart()
+    status = storage.scrubber.status()
+    assert (status.started, status.running, status.hurried) == (before.started, True, False)
+    assert 20 <= status.segments <= before.segments
+    with trio.move_on_after(0.41 * DAY_S):
+        await storage.run_scrubs()
+    assert all(40 <= len(times) <= 41 for times in reads.values())
+
+
+async def test_a_pass_is_spread_evenly_over_the_scrub_period(tmp_path, monkeypatch, mock_clock):
+    """All bricks advance together without bursts, the pass ends before the deadline, and the next starts on time."""
+    storage, reads = await _paced_node(tmp_path, monkeypatch, mock_clock)
     start = trio.current_time()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scrubber.run)
+        nursery.start_soon(storage.run_scrubs)
         await trio.sleep(0.5 * DAY_S)
-        assert len(instant.at) == pytest.approx(40 * 0.5 / 0.9, abs=2)
-        status = scrubber.status()
+        assert [len(times) for times in reads.values()] == pytest.approx([40 * 0.5 / 0.9] * 6, abs=2)
+        status = storage.scrubber.status()
         assert status.margin_s == pytest.approx(0.1 * DAY_S, rel=0.2)
         assert status.deadline == status.started + DAY_S * NS_PER_S
-        await trio.sleep(0.45 * DAY_S)
-        assert len(instant.at) >= 40
-        await trio.sleep(0.9 * DAY_S)
-        assert len(instant.at) >= 80
+        await trio.sleep(1.35 * DAY_S)
         nursery.cancel_scope.cancel()
-    for first, second in zip(instant.at, instant.at[40:], strict=False):
-        assert second - first <= DAY_S
-    assert instant.at[0] - start < 0.05 * DAY_S
-    record = storage.state.scrub()
-    assert record is not None
+    for times in reads.values():
+        assert len(times) >= 80
+        assert all(second - first <= DAY_S for first, second in zip(times, times[40:], strict=False))
+        assert times[0] - start < 0.05 * DAY_S
+
+
+async def test_a_limit_that_is_too_low_shows_as_a_negative_margin(tmp_path, monkeypatch, mock_clock):
+    storage, _ = await _paced_node(tmp_path, monkeypatch, mock_clock)
+    storage.throttle.budget = Budget(bytes_per_s=0.2)
+    with trio.move_on_after(0.3 * DAY_S):
+        await storage.run_scrubs()
+    assert storage.scrubber.status().margin_s < 0
 
 
 async def test_an_empty_volume_is_scrubbed_once_per_period(tmp_path: Path, mock_clock: trio.testing.MockClock) -> None:
@@ -174,7 +171,7 @@ async def test_an_empty_volume_is_scrubbed_once_per_period(tmp_path: Path, mock_
     mock_clock.autojump_threshold = 0
     storage = StorageNode(tmp_path, bricks=1)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(storage.scrubber.run)
+        nursery.start_soon(storage.run_scrubs)
         await trio.sleep(DAY_S)
         assert not storage.scrubber.status().running
         started = storage.scrubber.status().started
@@ -183,10 +180,10 @@ async def test_an_empty_volume_is_scrubbed_once_per_period(tmp_path: Path, mock_
         nursery.cancel_scope.cancel()
 
 
-async def test_a_short_pass_writes_only_one_log_record(tmp_path: Path) -> None:
-    """The record is written at the end of the pass."""
+async def test_the_log_records_of_a_short_pass_do_not_depend_on_its_segments(tmp_path: Path) -> None:
+    """There are up to two for its start, one for each brick, and one for its end."""
     storage = StorageNode(tmp_path)
-    await storage.fill(6)
+    await storage.fill(12)
     before = storage.log._index
     await _run_full_pass(storage)
-    assert storage.log._index == before + 1
+    assert storage.log._index <= before + 9

@@ -152,12 +152,12 @@ async def test_new_foreground_io_is_detected_at_once(autojump_clock: trio.testin
     for _ in range(100):
         await throttle.spend(MIB, 1)
         await trio.sleep(0.005)
-    assert throttle.is_unbounded
+    assert throttle.status().bytes_per_s is None
     for _ in range(20):
         foreground.bytes += MIB
         await throttle.spend(0, 1)
         await trio.sleep(0.005)
-    assert not throttle.is_unbounded
+    assert throttle.status().bytes_per_s
     assert (throttle.status().bytes_per_s or 0) < 41 * MIB
 
 
@@ -170,8 +170,8 @@ async def test_the_foreground_counts_as_idle_only_after_a_second(autojump_clock:
     await trio.sleep(0.1)
     for _ in range(8):
         await throttle.spend(0, 1)
-        assert not throttle.is_unbounded
+        assert throttle.status().bytes_per_s
         await trio.sleep(0.1)
     await trio.sleep(0.4)
     await throttle.spend(0, 1)
-    assert throttle.is_unbounded
+    assert throttle.status().bytes_per_s is None

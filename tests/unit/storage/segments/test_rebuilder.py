@@ -7,13 +7,13 @@ import pytest
 import trio
 
 from dwd.codec.buffer_pool import Buffer
-from dwd.model.errors import BrickFault, CorruptShard
+from dwd.model.errors import BrickFault, CorruptShard, SegmentLost
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import BLOCK_BYTES
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.storage.segments import rebuilder
-from dwd.storage.segments.rebuild_batch import Rebuild
+from dwd.storage.segments.rebuilder import Rebuild
 from dwd.storage.segments.segments import Segments, new_buffer
 from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import VOLUME, FaultyBrick, make
@@ -36,10 +36,7 @@ async def make_segment(
 
 
 async def rebuild(segments: Segments, segment: Segment, targets: dict[ShardIndex, BrickId]) -> None:
-    """Rebuild as shard migration does: try the batched fast path, then fall back to the slow path."""
-    wanted = Rebuild(segment, targets)
-    if await segments.rebuild_quickly([wanted]) == [None]:
-        await segments.rebuild(wanted)
+    await segments.rebuild(Rebuild(segment, targets))
 
 
 def body(made: dict[int, FaultyBrick], number: int, index: int) -> Buffer | None:
@@ -87,18 +84,14 @@ async def test_a_hung_source_delays_a_rebuild_only_until_the_timeout(
     assert body(made, spare, 5) == wanted
 
 
-@pytest.mark.parametrize("variant", ["in company", "alone"])
-async def test_an_already_repaired_shard_is_left_alone(tmp_path: Path, variant: str) -> None:
+async def test_an_already_repaired_shard_is_left_alone(tmp_path: Path) -> None:
     """Two readers reported the same damage. The second repair removes nothing, even if it fails on another shard."""
     segments, made, segment, _ = await make_segment(tmp_path)
     (spare,) = set(made) - set(segment.bricks)
     path = tmp_path / str(segment.bricks[0]) / "shards" / "09" / f"{9:016x}.0"
     before = path.stat().st_ino
     again = Rebuild(segment, {ShardIndex(0): segment.bricks[0]})
-    if variant == "alone":
-        assert await segments.rebuild(again) == 0
-    else:
-        assert await segments.rebuild_quickly([again]) == [0]
+    assert await segments.rebuild(again) == 0
     assert segments.counters.shards_rebuilt == segments.counters.bytes_rebuilt == 0
     made[spare].write_failure = BrickFault("full of rust")
     both = Rebuild(segment, {ShardIndex(0): segment.bricks[0], ShardIndex(1): made[spare].id})
@@ -144,31 +137,31 @@ def in_place(segment: Segment) -> Rebuild:
     return Rebuild(segment, {ShardIndex(0): segment.bricks[0]})
 
 
-async def test_a_damaged_segment_does_not_block_the_rest_of_its_batch(tmp_path: Path) -> None:
-    """That segment is skipped and leaves no file on the bricks."""
+async def test_a_segment_that_cannot_be_rebuilt_leaves_no_file(tmp_path: Path) -> None:
     segments, made, stored = await make_degraded_segments(tmp_path)
     damaged = stored[1]
     for index in (1, 2, 3, 4, 5):
         path = tmp_path / str(damaged.bricks[index]) / "shards" / "0a" / f"{damaged.id:016x}.{index}"
         path.write_bytes(path.read_bytes()[:-1])
-    assert await segments.rebuild_quickly([in_place(segment) for segment in stored]) == [1, None, 1]
+    with pytest.raises(SegmentLost):
+        await segments.rebuild(in_place(damaged))
+    assert [await segments.rebuild(in_place(segment)) for segment in stored[::2]] == [1, 1]
     assert (damaged.id, ShardIndex(0)) not in set(made[damaged.bricks[0]].list_shards())
     assert await segments.verify(stored[0]) == await segments.verify(stored[2]) == []
     assert segments.counters.shards_rebuilt == 2
-    assert not segments.rebuilding
 
 
-async def test_a_hung_brick_costs_a_batch_only_one_timeout(
+async def test_a_write_to_a_hung_target_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual_clock
 ) -> None:
-    """Unstarted rebuilds are skipped. The hung write blocks its brick until it returns and removes its file."""
-    monkeypatch.setattr(rebuilder, "_QUICK_S_MAX", 2.0)
+    """The hung write blocks its brick until it returns and removes its file."""
+    monkeypatch.setattr(rebuilder, "_WRITE_S_MAX", 2.0)
     segments, made, stored = await make_degraded_segments(tmp_path)
     slow = stored[1].bricks[0]
     gate = made[slow].write_gate = Gate()
     before = shards_of(made, slow)
-    done = await segments.rebuild_quickly([in_place(segment) for segment in stored])
-    assert done == [None if stored[0].bricks[0] == slow else 1, None, None]
+    with pytest.raises(BrickFault, match="timed out"):
+        await segments.rebuild(in_place(stored[1]))
     assert segments.brick_set.is_late(slow)
     gate.set()
     with trio.fail_after(20):

@@ -3,6 +3,7 @@ import os
 import random
 import shutil
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -15,7 +16,7 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.segments import hedging, reader, rebuilder, writer
-from dwd.storage.segments.rebuild_batch import Rebuild
+from dwd.storage.segments.rebuilder import Rebuild
 from dwd.storage.segments.segments import Segments
 from tests.harness.virtual_time import Gate
 from tests.unit.fixtures.brick_set import VOLUME, vanished
@@ -323,8 +324,7 @@ async def test_sequential_reads_reconstruct_a_lost_shard_once(tmp_path: Path) ->
 async def rebuilt(segments: Segments, segment: Segment, targets: dict[ShardIndex, BrickId]) -> tuple[BrickId, ...]:
     """Rebuild by the fast path, or else by the slow path, and return the segment's new bricks."""
     rebuild = Rebuild(segment, targets)
-    if await segments.rebuild_quickly([rebuild]) == [None]:
-        await segments.rebuild(rebuild)
+    await segments.rebuild(rebuild)
     return rebuild.bricks
 
 
@@ -335,7 +335,7 @@ async def test_rebuilt_shards_are_bit_exact(
 ) -> None:
     """Any m shards, rebuilt in place or on other bricks, by the fast or the slow path, equal the original files."""
     if not quick:
-        monkeypatch.setattr(rebuilder.Rebuilder, "_quick", lambda *_: None)
+        monkeypatch.setattr(rebuilder.Rebuilder, "_make_quickly", AsyncMock(return_value=None))
     segments, _ = await make_segments(tmp_path, mode.width + mode.m, mode)
     segment = await written(segments)
     spare = [number for number in segments.bricks if number not in segment.bricks]
@@ -352,7 +352,6 @@ async def test_rebuilt_shards_are_bit_exact(
             assert file_of(tmp_path, segment, index).read_bytes() == images[index]
             assert file_of(tmp_path, moved, index).read_bytes() == images[index]
             await segments.remove_shard(SEGMENT, ShardIndex(index), bricks[index])
-    assert not segments.rebuilding
 
 
 async def test_an_intact_shard_is_copied_without_reconstruction(tmp_path: Path) -> None:
