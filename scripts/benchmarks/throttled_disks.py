@@ -4,6 +4,7 @@ They model a volume whose bricks do not compete for one disk. Requires root and 
 devices and files are removed on exit.
 """
 
+import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -43,14 +44,14 @@ def _disk(path: Path, mebibytes: int, bytes_per_s: int) -> Iterator[Path]:
         path.mkdir()
         _run("mount", device, path)
         stack.callback(_run, "umount", path)
-        _throttle(device, bytes_per_s)
-        stack.callback(_throttle, device, 0)
+        set_rate(path, bytes_per_s)
+        stack.callback(set_rate, path, 0)
         yield path
 
 
-def _throttle(device: Path, bytes_per_s: int) -> None:
-    """Set the read and write limit of a device; 0 removes it."""
-    number = (Path("/sys/class/block") / device.name / "dev").read_text(encoding="ascii").strip()
+def set_rate(disk: Path, bytes_per_s: int) -> None:
+    """Set the read and write limit of a mounted disk; 0 removes it."""
+    number = f"{os.major(disk.stat().st_dev)}:{os.minor(disk.stat().st_dev)}"
     for direction in ("read", "write"):
         rule = f"{number} {bytes_per_s}\n"
         (_THROTTLES / f"blkio.throttle.{direction}_bps_device").write_text(rule, encoding="ascii")
