@@ -46,6 +46,7 @@ LOCAL_JOURNALS: Final = 8  # MarkJournal, MarkedBatch, ClaimJournal and GetJourn
 DATA_CERTIFICATES: Final = 8  # GetDataCertificate
 MAPPED_READS: Final = 8  # MapReads, MapNeighbors, ReportReads and AskTicketKey
 BRICK_INDEX: Final = 8  # the index from bricks to segments, and repair, scrub and sweep on each node
+BOUNDED_COMMANDS: Final = 8  # tombstones, ReapTombstones, the index of saved rows and ReviewSavedRows
 NEWEST: Final = 8
 
 # What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.
@@ -101,6 +102,7 @@ FEATURES: Final = {
         "uploads that keep a file's protection mode",
         "regions that recover from a wrong clock",
         "detection of old copies of a region or of most nodes",
+        "truncation in constant time, and snapshot deletion without a scan",
     ),
 }
 

@@ -111,6 +111,7 @@ class PendingWork:
     bricks: int  # bricks that are offline
     repairs: int  # 1 while this replica is the leader and has data to check or repair
     sweeps: int  # bricks that may hold unreferenced shards
+    truncations: int  # 1 while truncated or overwritten extents remain to be removed
 
 
 @attrs.define
@@ -365,6 +366,7 @@ class StatusService:
             bricks=sum(brick not in self.segments.bricks for brick in self.segments.brick_set.watched()),
             repairs=int(self.consensus.leads and self.healer.has_pending_work()),
             sweeps=self.garbage.sweeper.pending(),
+            truncations=int(self.metadata.state.has_tombstones),
         )
 
     def statistics(self, component: str) -> StatisticsReport:

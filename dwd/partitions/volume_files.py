@@ -15,6 +15,7 @@ import trio
 
 from dwd.codec.buffer_pool import Buffer
 from dwd.model.bounded_map import BoundedMap
+from dwd.model.cluster_version import BOUNDED_COMMANDS
 from dwd.model.errors import DwError, NamespaceRefusal, Unreachable
 from dwd.model.ids import InodeNumber, NodeId, SessionId
 from dwd.model.partition_ids import ROOT_GROUP, partition_of
@@ -65,7 +66,9 @@ class VolumeFiles:
     async def query(self, old: int, new: int, query: Callable[[State, State], _T]) -> _T:
         """Run a query in a thread on two snapshots, given by volume id, or 0 for the current files."""
         volume = self._root.state.store.get(keys.VOLUME)
-        return await trio.to_thread.run_sync(query, State(_Rows(self, old, volume)), State(_Rows(self, new, volume)))
+        is_supported = self._root.state.version >= BOUNDED_COMMANDS
+        before, after = (State(_Rows(self, each, volume), assumes_tombstones=is_supported) for each in (old, new))
+        return await trio.to_thread.run_sync(query, before, after)
 
     async def read(self, snapshot: int, number: InodeNumber, offset: int, length: int) -> Buffer:
         """Read at most one segment's length of a file in a snapshot."""

@@ -54,6 +54,7 @@ from dwd.statemachine.namespace import (
     sessions,
     shared_quotas,
     snapshots,
+    tombstones,
     trash,
     tree,
 )
@@ -114,7 +115,12 @@ _ClusterSetting: TypeAlias = (
     | PutDocument
 )
 _FeatureOperation: TypeAlias = (
-    SnapshotOperation | QuotaOperation | RetentionOperation | PartitionOperation | commands.MarkJournal
+    SnapshotOperation
+    | QuotaOperation
+    | RetentionOperation
+    | PartitionOperation
+    | commands.MarkJournal
+    | commands.ReapTombstones
 )
 _JOINING: Final = frozenset({region_commands.CreateRegionGroup, region_commands.JoinRegionGroup})
 
@@ -269,6 +275,8 @@ def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation
     match operation:
         case CreateSnapshot() | DeleteSnapshot() | DropSavedRows():
             return snapshots.perform(state, operation)
+        case commands.ReapTombstones():
+            return tombstones.reap(state, operation)
         case commands.MarkJournal():
             return journal_marks.mark_journal(state, operation)
         case PutQuota() | DropQuota() | ScanQuota():

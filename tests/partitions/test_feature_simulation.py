@@ -8,13 +8,13 @@ from random import Random
 import pytest
 import trio
 
-from dwd.model.cluster_version import SPANNING_FEATURES
+from dwd.model.cluster_version import BOUNDED_COMMANDS, SPANNING_FEATURES
 from dwd.model.errors import DwError
 from dwd.model.units import NS_PER_S
 from dwd.operations.backup.snapshot_reclaim import SnapshotReclaimer
 from dwd.partitions.feature_sync import FeatureSync
 from dwd.partitions.write_barrier import BarrierExpiry, create_snapshot
-from dwd.statemachine.namespace import barriers, partition_seals, shared_quotas
+from dwd.statemachine.namespace import barriers, files, partition_seals, shared_quotas
 from dwd.statemachine.schema import keys, retention_rows
 from dwd.statemachine.schema.partition_commands import EndBarrier
 from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot
@@ -22,6 +22,7 @@ from dwd.statemachine.schema.quota_commands import PutQuota, ScanQuota
 from dwd.statemachine.schema.retention_commands import AdvanceRetentionClock, PlaceHold, Retain, SealTarget
 from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.statemachine.schema.store_snapshot import snapshot_state
+from dwd.storage.files.tombstone_reaper import TombstoneReaper
 from tests.harness.sizes import size
 from tests.partitions.simulation import Simulation, run, tree
 
@@ -136,6 +137,27 @@ class WithFeatures(Simulation):
         assert holds == {hold.name: hold.inodes for hold in retention_rows.holds(self.reference.state)}
         for root in self.roots.values():
             assert bool(self.root.state.inode(root).retention) == bool(self.reference.state.inode(root).retention)
+
+
+class WithTombstones(WithFeatures):
+    version = BOUNDED_COMMANDS
+
+    def start_features(self, nursery):
+        super().start_features(nursery)
+        nursery.start_soon(TombstoneReaper(self.groups[1]).run)
+
+    async def _reclaim(self):
+        for group in (*self.groups, self.reference):
+            self.counts["tombstones"] += group.state.has_tombstones and not group.state.partitions.is_root
+            with trio.move_on_after(3):
+                await TombstoneReaper(group).run()
+        await super()._reclaim()
+
+
+def test_moves_carry_tombstones_and_the_target_indexes_the_saved_rows(monkeypatch):
+    monkeypatch.setattr(files, "_CUT_ROWS", 0)
+    monkeypatch.setattr(files, "_FEW_ROWS", 0)
+    assert run(range(size(2, 200, "DWFS_MOVE_SEEDS")), WithTombstones)["tombstones"]
 
 
 def test_moves_keep_snapshots_usage_and_periods_and_a_snapshot_is_one_instant():

@@ -32,6 +32,7 @@ from dwd.statemachine.schema.partition_commands import (
 from dwd.statemachine.schema.partition_table import Residency
 from dwd.statemachine.schema.shared_rows import used_bytes
 from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.files.tombstone_reaper import TombstoneReaper
 from dwd.storage.maintenance.healing import Healer
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
@@ -68,7 +69,7 @@ def connect(consensus: Consensus, metadata: Metadata, segments: Segments, healer
     consensus.on_applied.append(applied)
     return Feature(
         tasks=(groups.own.files.run,),
-        leader_tasks=(purger.run, expiry.run, SnapshotReclaimer(metadata).run),
+        leader_tasks=(purger.run, expiry.run, SnapshotReclaimer(metadata).run, TombstoneReaper(metadata).run),
     )
 
 

@@ -87,6 +87,9 @@ class ContentResolver(NameResolver):
         if not self._keeps_losers(inode):
             merge_rows.count_lost(self._state)
             return NOBODY
+        if self._state.may_have_tombstones(inode.number):  # its allocation may be only an upper bound
+            extents = self._state.extents(inode.number, 0, FILE_BYTES_MAX)
+            inode = replace(inode, allocated=sum(extent.length for _, extent in extents))
         self._create_copy_inode(inode, inode, number)
         self._share(inode.number, number)
         return number
@@ -154,16 +157,13 @@ class ContentResolver(NameResolver):
         """Undo these changes' writes to one file, newest first, leaving the change records in place."""
         state = self._state
         edit = files.ExtentEdit(state)
-        start, end = keys.rows_of(b"E", number)
         before: Inode | None = None
         for stamp in stamps:
             raw = state.store.get(keys.change(stamp))
             rows = () if raw is None else merge_rows.CHANGE.decode(raw).before
             for key, old in rows:
-                if start <= key < end:
-                    edit.lift(number, keys.extent_offset(key))
-                    if old is not None:
-                        edit.share(number, keys.extent_offset(key), records.EXTENT.decode(old))
+                if key[:1] in b"E57" and keys.number_of(key) == number:
+                    edit.restore(key, old)
                 elif key == keys.inode(number) and old is not None:
                     before = records.INODE.decode(old)
                 elif key == keys.inode(number) and merge_rows.is_by_name(state):

@@ -14,6 +14,7 @@ from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.statemachine.schema.merge_rows import ChangeRecord
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.undo import FILE_TABLES
 
 
 def begin_again(state: State, origin: RegionId, source_position: VersionVector) -> None:
@@ -72,7 +73,7 @@ def forget_realms(state: State, numbers: AbstractSet[RealmId]) -> None:
 
 def _forget_files(state: State, key: bytes, record: ChangeRecord, op: StoreData, numbers: set[InodeNumber]) -> None:
     """Remove some files from the record of a write, as if they were in a single-primary realm."""
-    dropped_rows = {k: old for k, old in record.before if k[:1] in b"IE" and keys.number_of(k) in numbers}
+    dropped_rows = {k: old for k, old in record.before if k[:1] in FILE_TABLES and keys.number_of(k) in numbers}
     edit = files.ExtentEdit(state)
     for extent in merge_rows.held(replace(record, before=tuple(dropped_rows.items()), source=None)):
         edit.release(extent)

@@ -39,7 +39,7 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.region_commands import Confirm
 from dwd.statemachine.schema.snapshot_table import SnapshotTable
 from dwd.statemachine.schema.state import State
-from dwd.statemachine.schema.undo import Undo
+from dwd.statemachine.schema.undo import FILE_TABLES, Undo
 
 _PRUNE_BATCH: Final = 1024  # changes pruned per command, to bound its run time
 _SCAN_ROWS_MAX: Final = 4096  # unstable changes examined
@@ -231,7 +231,9 @@ def _record_for_rollback(state: State, change: Change, resolver: ChangeResolver,
             operation, files=tuple(f if f.number in active_active else FileData(f.number) for f in operation.files)
         )
         undo.before = {
-            k: old for k, old in undo.before.items() if k[:1] not in b"IE" or keys.number_of(k) not in single_primary
+            k: old
+            for k, old in undo.before.items()
+            if k[:1] not in FILE_TABLES or keys.number_of(k) not in single_primary
         }
     touches = commutativity.touched(state, change, undo, resolver.touches)
     touched = tuple(sorted(touches))
@@ -287,13 +289,10 @@ def _restore(
     state: State, edit: files.ExtentEdit, key: bytes, old: bytes | None, before_rollback: dict[InodeNumber, Inode]
 ) -> None:
     """Restore a row's prior value and adjust the counters that depend on it."""
-    if key[:1] == b"E":
-        number, offset = InodeNumber(keys.number_of(key)), keys.extent_offset(key)
-        edit.lift(number, offset)
-        if old is not None:
-            extent = records.EXTENT.decode(old)
-            edit.share(number, offset, extent)
-            edit.release(extent)
+    if key[:1] in b"E57":
+        edit.restore(key, old)
+        if key[:1] == b"E" and old is not None:
+            edit.release(records.EXTENT.decode(old))
         return
     if key[:1] == b"P" and state.store.get(key) is not None:
         return  # keep a policy that was set since

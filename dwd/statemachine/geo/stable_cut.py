@@ -25,7 +25,7 @@ from dwd.model.ids import InodeNumber, LogIndex
 from dwd.model.region import RealmId, RegionId, Stamp, VersionVector
 from dwd.statemachine.cluster.version import WITH_DEFERRED_COPIES, all_apply_as
 from dwd.statemachine.geo import commutativity, history_reset, hybrid_clock, merge, outbox, primary_change, realms
-from dwd.statemachine.schema import keys, merge_rows, records, region_rows
+from dwd.statemachine.schema import keys, merge_rows, region_rows
 from dwd.statemachine.schema.commands import Transfer
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RegionRecord
@@ -121,8 +121,11 @@ def _is_ahead_of_cursors(state: State) -> bool:
 def _changed(state: State, rows: Iterable[bytes]) -> Iterable[LogIndex]:
     """Yield the change indexes of those rows that a full resync selects by index (inodes and extents)."""
     for key in rows:
-        if key[:1] in b"IE" and (raw := state.store.get(key)) is not None:
-            yield (records.INODE if key[:1] == b"I" else records.EXTENT).decode(raw).changed
+        number = InodeNumber(keys.number_of(key))
+        if key[:1] == b"I" and (inode := state.find_inode(number)) is not None:
+            yield inode.changed
+        elif key[:1] == b"E" and (extent := state.find_extent(number, keys.extent_offset(key))) is not None:
+            yield extent.changed
 
 
 # ---- the copying region ----

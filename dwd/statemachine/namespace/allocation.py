@@ -32,7 +32,7 @@ def allocate(state: State, op: Allocate) -> Done:
     if op.punch:
         end = end if state.origin else bounded_end(state, op.number, op.offset, end)
         edit = ExtentEdit(state)
-        allocated -= edit.cut(op.number, op.offset, end)
+        allocated -= edit.cut(op.number, op.offset, end, sizes=(inode.size, allocated))
         edit.finish()
     return Done((modified(state, inode, size, allocated, privileged=op.privileged),), value=end - op.offset)
 

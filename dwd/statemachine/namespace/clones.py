@@ -130,6 +130,8 @@ class _ClonePlan:
 
 
 def _may_be_used(state: State, segment: SegmentId, packed_range: PackedRange) -> bool:
+    if state.may_have_tombstones(packed_range.inode):  # a dead extent may yet be saved for a snapshot
+        return True
     if state.has_saved_rows and any(
         state.saved_extents_in(packed_range.inode, packed_range.offset, packed_range.offset + packed_range.length)
     ):

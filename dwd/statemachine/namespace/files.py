@@ -1,7 +1,8 @@
 """File data: the extents that hold it, and the space that a change frees.
 
 The extents of a file never overlap (invariant N2) and never extend beyond its size; a gap is a hole. A segment's `live`
-field counts the bytes that extents refer to, and at 0 the segment is garbage (N3).
+field counts the bytes that extents refer to, and at 0 the segment is garbage (N3). Extents that are too many for one
+command die under a tombstone instead (dwd.statemachine.namespace.tombstones).
 """
 
 import errno
@@ -11,7 +12,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import JOINED_EXTENTS
+from dwd.model.cluster_version import BOUNDED_COMMANDS, JOINED_EXTENTS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import NO_BRICK, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
@@ -30,6 +31,9 @@ from dwd.statemachine.schema.state import State
 _PAGE_ROWS = 1024  # rows read at a time, so that truncating a large file uses bounded memory
 _PATCH_BYTES_MAX = 128 * 1024  # larger writes do not fragment a file
 _REAP_ROWS = 512  # rows removed per Reap; an fsync queued behind it waits a few milliseconds
+# These two determine rows, so changing one requires a new cluster version.
+_CUT_ROWS = 1024  # extents that a command removes before it uses tombstones
+_FEW_ROWS = 4  # extents that are not worth a tombstone
 
 
 class ExtentEdit:
@@ -44,9 +48,14 @@ class ExtentEdit:
         self._removed_placeholders: list[
             tuple[InodeNumber, int, int]
         ] = []  # (inode, start, end) of removed placeholders
+        self._uncovered: list[tuple[InodeNumber, int, int]] = []  # likewise, of tombstones that were rolled back
 
     def put(self, number: InodeNumber, offset: int, extent: Extent) -> None:
         """Write an extent into an empty range."""
+        self._vacate(number, offset)
+        self._put_row(number, offset, extent)
+
+    def _put_row(self, number: InodeNumber, offset: int, extent: Extent) -> None:
         self._state.put_extent(number, offset, extent)
         if extent.inline:
             self._count_unstored(number, extent, extent.length)
@@ -113,10 +122,27 @@ class ExtentEdit:
         self._stored += move.length
         return True
 
-    def lift(self, number: InodeNumber, offset: int) -> None:
-        """Remove the extent that begins at `offset`, if any, as part of a rollback."""
-        extent = self._state.find_extent(number, offset)
-        if extent is not None:
+    def restore(self, key: bytes, old: bytes | None) -> None:
+        """Give a row of table E, 5 or 7 its earlier value, as part of a rollback."""
+        state, number, offset = self._state, InodeNumber(keys.number_of(key)), keys.extent_offset(key)
+        if key.startswith(b"7"):
+            state.put_dead_bytes(number, None if old is None else records.COUNT.decode(old).count)
+        elif key.startswith(b"5"):
+            if (raw := state.store.get(key)) is not None:
+                self._uncovered.append((number, records.TOMBSTONE.decode(raw).start, offset))
+                state.delete(key)
+            if old is not None:
+                tombstone = records.TOMBSTONE.decode(old)
+                state.put_tombstone(number, tombstone.start, tombstone.end, tombstone.made)
+        else:
+            self._lift(number, offset)
+            if old is not None:
+                self._put_row(number, offset, extent := records.EXTENT.decode(old))
+                self.add_reference(extent)
+
+    def _lift(self, number: InodeNumber, offset: int) -> None:
+        if (raw := self._state.store.get(keys.extent(number, offset))) is not None:
+            extent = records.EXTENT.decode(raw)
             self.drop(number, extent, extent.length)
             self._state.delete(keys.extent(number, offset))
             if extent.missing:
@@ -124,6 +150,10 @@ class ExtentEdit:
 
     def finish_rollback(self) -> None:
         """Finish a rollback, keeping shadowed extents only where placeholders have been restored."""
+        while self._uncovered:  # a resync finds the data that has returned by its change index
+            number, start, end = self._uncovered.pop()
+            for offset, extent in list(self._state.extents(number, start, end)):
+                self._state.put_extent(number, offset, extent)
         removed, self._removed_placeholders = self._removed_placeholders, []
         for number, start, end in removed:
             position = start
@@ -144,19 +174,26 @@ class ExtentEdit:
         for extent in shadowed_extents.take_out(self._state, number, start, end):
             self.release(extent)
 
-    def cut(self, number: InodeNumber, start: int, end: int, *, shadows: bool = False) -> int:
+    def cut(
+        self, number: InodeNumber, start: int, end: int, *, shadows: bool = False, sizes: tuple[int, int] | None = None
+    ) -> int:
         """Punch a hole in [start, end) of a file and return the number of extent bytes removed.
 
         `shadows` means that a placeholder will be written there. If the realm guarantees that acknowledged data
-        survives, the removed data is then kept as shadowed extents.
+        survives, the removed data is then kept as shadowed extents. `sizes` are the file's size and allocated bytes.
+        They permit a tombstone, with which the result is only a lower bound if the file is sparse.
         """
         state = self._state
         before = state.extent_at(number, start)
-        removed = 0
+        removed, first = 0, start
         if before is not None:
             offset, extent = before
             removed += self._cut_one(number, offset, extent, (start, end), shadows=shadows)
             start = max(start, offset + extent.length)
+        if start < end and sizes is not None and self._may_bury(number, shadows=shadows):
+            size, allocated = sizes
+            outside = size - max(0, min(size, end) - first)
+            return removed + self._cut_bounded(number, start, end, allocated - removed - outside)
         while start < end:
             page = list(state.extents(number, start, end, _PAGE_ROWS))
             for offset, extent in page:
@@ -165,6 +202,62 @@ class ExtentEdit:
                 break
             start = page[-1][0] + 1  # a store scans over deleted rows until it is flushed
         return removed
+
+    def _may_bury(self, number: InodeNumber, *, shadows: bool) -> bool:
+        """Return whether a tombstone may be used. Shadowed extents must change together with their placeholders."""
+        state = self._state
+        if state.version < BOUNDED_COMMANDS or (shadows and shadowed_extents.is_wanted(state, number)):
+            return False
+        return not (state.volume.region and any(shadowed_extents.shadowed_in(state, number, 0, FILE_BYTES_MAX, 1)))
+
+    def _cut_bounded(self, number: InodeNumber, start: int, end: int, at_least: int) -> int:
+        """Remove or bury the extents that begin in [start, end), which account for `at_least` allocated bytes."""
+        state, hole = self._state, (start, end)
+        limit = max(_FEW_ROWS, _CUT_ROWS - state.extents_cut)
+        page = list(state.extents(number, start, end, limit + 1))
+        state.extents_cut += len(page)
+        if len(page) <= limit:
+            return sum(self._cut_one(number, *row, hole, shadows=False) for row in page)
+        last = state.extent_at(number, end - 1)  # it may extend beyond the hole
+        removed = 0 if last is None else self._cut_one(number, *last, hole, shadows=False)
+        buried = max(at_least - removed, sum(extent.length for _, extent in page[:-1]))
+        state.put_dead_bytes(number, state.dead_bytes(number) + buried)
+        for gap in state.between_tombstones(number, page[0][0], end):
+            state.put_tombstone(number, *gap, state.index)
+        return removed + buried
+
+    def _vacate(self, number: InodeNumber, offset: int) -> None:
+        """Split the tombstone that would cover a new row. Its last part stays even if empty, for reap_tombstones()."""
+        state = self._state
+        if (tombstone := state.tombstone_at(number, offset)) is None:
+            return
+        rows = list(state.extent_rows(number, tombstone.start, offset + 1, _FEW_ROWS + 1))
+        if len(rows) > _FEW_ROWS:
+            state.put_tombstone(number, tombstone.start, offset, tombstone.made)
+            rows = list(state.extent_rows(number, offset, offset + 1, 1))
+        self._remove_dead(number, rows, tombstone.made)
+        following = next((at for at, _ in state.extent_rows(number, offset + 1, tombstone.end, 1)), tombstone.end)
+        state.put_tombstone(number, following, tombstone.end, tombstone.made)
+
+    def _remove_dead(self, number: InodeNumber, rows: "Pieces", died: LogIndex) -> None:
+        state = self._state
+        for offset, extent in rows:
+            self.drop(number, extent, extent.length)
+            state.delete_dead_extent(keys.extent(number, offset), died)
+        state.put_dead_bytes(number, state.dead_bytes(number) - sum(extent.length for _, extent in rows))
+
+    def reap_tombstones(self, number: InodeNumber, budget: int) -> int:
+        """Remove up to `budget` of a file's dead extents and tombstones. Return what is left of it; 0: unfinished."""
+        state, position = self._state, 0
+        while budget > 0 and (tombstone := state.next_tombstone(number, position)) is not None:
+            rows, position = list(state.extent_rows(number, tombstone.start, tombstone.end, budget)), tombstone.end
+            self._remove_dead(number, rows, tombstone.made)
+            budget = max(0, budget - len(rows) - 1)
+            if budget:
+                state.delete(keys.tombstone(number, tombstone.end))
+            elif rows:
+                state.put_tombstone(number, rows[-1][0] + 1, tombstone.end, tombstone.made)
+        return budget
 
     def _cut_one(
         self, number: InodeNumber, offset: int, extent: Extent, hole: tuple[int, int], *, shadows: bool
@@ -178,6 +271,7 @@ class ExtentEdit:
         else:
             self._state.delete(keys.extent(number, offset))
         if stop > end:
+            self._vacate(number, end)
             self._state.put_extent(number, end, extent.part(end - offset, stop - end))
         self.drop(number, extent, last - first)
         if shadows and not extent.missing and shadowed_extents.is_wanted(self._state, number):
@@ -309,7 +403,9 @@ def lay(state: State, edit: ExtentEdit, inode: Inode, data: FileData, pieces: Pi
         if not extent.length:
             continue  # an empty extent would replace the extent that begins there
         end = offset + extent.length
-        if offset < size and (removed := edit.cut(inode.number, offset, end, shadows=extent.missing)):
+        if offset < size and (
+            removed := edit.cut(inode.number, offset, end, shadows=extent.missing, sizes=(size, allocated))
+        ):
             allocated -= removed
             if offset < inode.size:
                 state.overwritten.append(inode.number)
@@ -330,7 +426,7 @@ def resize(state: State, inode: Inode, size: int) -> Inode:
     allocated = inode.allocated
     if size < inode.size:
         edit = ExtentEdit(state)
-        allocated -= edit.cut(inode.number, size, FILE_BYTES_MAX)
+        allocated -= edit.cut(inode.number, size, FILE_BYTES_MAX, sizes=(inode.size, allocated))
         edit.finish()
         if allocated < inode.allocated:
             state.overwritten.append(inode.number)
@@ -412,11 +508,15 @@ def delete_orphans(state: State, numbers: Iterable[InodeNumber]) -> Done:
     for number in numbers:
         if not state.is_orphan(number) or (state.volume.region and is_unsettled(state, number)):
             continue
+        if had_tombstones := state.may_have_tombstones(number):
+            budget = edit.reap_tombstones(number, budget)
         budget = _reap_extents(state, edit, number, budget)
         budget -= _remove_rows(state, keys.rows_of(b"X", number), budget)
         if budget <= 0:
             unfinished += 1
             continue
+        if had_tombstones:
+            state.put_dead_bytes(number, None)
         state.delete_orphan(number)
         state.volume.inodes -= 1
     edit.finish()

@@ -114,17 +114,28 @@ def references(state: State, segment: Segment) -> Iterator[Reference]:
     has_snapshots = state.snapshots.latest is not None
     for packed in state.contents(segment.id):
         bounds = packed.inode, packed.offset, packed.offset + packed.length
-        current = ((b"", offset, extent) for offset, extent in state.extents(*bounds))
-        for key, offset, extent in chain(current, state.saved_extents_in(*bounds) if has_snapshots else ()):
+        saved = state.saved_extents_in(*bounds) if has_snapshots else ()
+        rows = ((offset, extent, keys.saved_fields(key)[1]) for key, offset, extent in saved)
+        for offset, extent, until in chain(_stored_extents(state, *bounds), rows):
             if extent.segment == segment.id and extent.at - packed.at == offset - packed.offset:
-                yield Reference(packed.inode, extent, keys.saved_fields(key)[1] if key else None)
+                yield Reference(packed.inode, extent, until)
+
+
+def _stored_extents(
+    state: State, number: InodeNumber, start: int, end: int
+) -> Iterator[tuple[int, Extent, int | None]]:
+    """Yield a file's rows of table E. One under a tombstone is only in the snapshots from before that."""
+    for key, raw in state.store.range(keys.extent(number, start), keys.extent(number, end)):
+        tombstone = state.tombstone_at(number, offset := keys.extent_offset(key))
+        yield offset, records.EXTENT.decode(raw), None if tombstone is None else tombstone.made
 
 
 def inline_references(state: State) -> Iterator[Reference]:
     """Yield the current and the saved extents whose data is in the metadata."""
     for key, _ in state.store.range(*keys.table(b"B")):
         number = InodeNumber(keys.number_of(key))
-        yield from (Reference(number, e, None) for _, e in state.extents(number, 0, FILE_BYTES_MAX) if e.data)
+        rows = _stored_extents(state, number, 0, FILE_BYTES_MAX)
+        yield from (Reference(number, extent, until) for _, extent, until in rows if extent.data)
     for saved_key, raw in state.store.range(b"oE", b"oF"):
         if (extent := records.EXTENT.decode(raw)).data:
             key, until = keys.saved_fields(saved_key)
@@ -137,8 +148,9 @@ def data_totals(state: State, extents_max: int, progress: Callable[[int], None])
     for seen, (key, raw) in enumerate(state.store.range(*keys.table(b"E")), 1):
         if seen > extents_max:
             return None
-        if not (extent := records.EXTENT.decode(raw)).missing:
-            files, size, last = files + (keys.number_of(key) != last), size + extent.length, keys.number_of(key)
+        number, extent = InodeNumber(keys.number_of(key)), records.EXTENT.decode(raw)
+        if not (extent.missing or state.tombstone_at(number, keys.extent_offset(key))):
+            files, size, last = files + (number != last), size + extent.length, number
         if not seen % _PROGRESS_ROWS:
             progress(seen)
     return files, size

@@ -4,7 +4,7 @@ import errno
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from dwd.model.cluster_version import COMBINED_FEATURES
+from dwd.model.cluster_version import BOUNDED_COMMANDS, COMBINED_FEATURES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import LogIndex
 from dwd.model.limits import SNAPSHOTS_MAX
@@ -16,8 +16,14 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.partition_commands import ForgetSnapshots, SnapshotGroup
 from dwd.statemachine.schema.partition_rows import ranges_of
 from dwd.statemachine.schema.partition_table import BarrierStage
-from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, SnapshotOperation
-from dwd.statemachine.schema.records import AnyRecord, SnapshotRecord
+from dwd.statemachine.schema.protection_commands import (
+    CreateSnapshot,
+    DeleteSnapshot,
+    DropSavedRows,
+    ReviewSavedRows,
+    SnapshotOperation,
+)
+from dwd.statemachine.schema.records import AnyRecord, SavedIndexRecord, SnapshotRecord
 from dwd.statemachine.schema.state import State
 
 _EXPIRES_MAX: Final = (1 << 63) - 1
@@ -33,6 +39,8 @@ def perform(state: State, op: SnapshotOperation) -> Done:
             if op.id not in state.snapshots.by_id:
                 raise NamespaceRefusal(errno.ENOENT)
             _delete(state, [op.id])
+        case ReviewSavedRows():
+            _review_rows(state, op)
         case DropSavedRows():
             _drop(state, op)
         case _:
@@ -50,6 +58,24 @@ def is_unused(state: State, key: bytes, raw: bytes) -> bool:
     """Return whether no snapshot contains a saved row."""
     original, until = keys.saved_fields(key)
     return not state.snapshots_of(keys.number_of(original)).any_between(records.ANY.decode(raw).changed, until)
+
+
+def index_status(state: State) -> SavedIndexRecord:
+    """Return whether table 6 lists all saved rows. It lacks those of older versions and of arriving partitions."""
+    raw = state.store.get(keys.SAVED_INDEX)
+    return SavedIndexRecord(LogIndex(0)) if raw is None else records.SAVED_INDEX.decode(raw)
+
+
+def _put_index_status(state: State, *, is_complete: bool) -> None:
+    if state.version >= BOUNDED_COMMANDS:
+        state.put(keys.SAVED_INDEX, records.SAVED_INDEX.encode(SavedIndexRecord(state.index, is_complete)))
+
+
+def deleted_ranges(state: State) -> list[tuple[bytes, bytes]]:
+    """Return the key ranges of table 6 that belong to no current or future snapshot."""
+    ids = list(state.snapshots.by_id)
+    gaps = zip((0, *ids), (*ids, state.volume.changed + 1), strict=True)
+    return [(keys.saved_for(before + 1, b""), keys.saved_for(after, b"")) for before, after in gaps]
 
 
 def _lacks_data(state: State) -> bool:
@@ -92,6 +118,8 @@ def check_new(state: State, name: str) -> None:
 def _add(state: State, op: CreateSnapshot | SnapshotGroup, inodes: int, barrier: int = 0) -> None:
     if state.partitions.is_root:
         check_new(state, op.name)
+    if not state.has_saved_rows:
+        _put_index_status(state, is_complete=True)
     expires = min(state.logged + op.lifetime_s * NS_PER_S, _EXPIRES_MAX) if op.lifetime_s > 0 else 0
     contents = (state.volume.next_number, inodes, barrier)
     put_records(state, [SnapshotRecord(state.index, op.name, op.series, state.logged, expires, *contents)])
@@ -129,6 +157,29 @@ def review(state: State, partition: int) -> None:
     """Have a partition's saved rows examined, because a deletion may have missed them while they were hidden."""
     if any(any(state.store.range(first, end, 1)) for first, end in ranges_of(partition) if first.startswith(b"o")):
         _request_reclaim(state)
+        _put_index_status(state, is_complete=False)
+
+
+def _review_rows(state: State, op: ReviewSavedRows) -> None:
+    if state.version < BOUNDED_COMMANDS:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
+    unused = []
+    for given in op.keys:
+        key = keys.saved_key_of(given) if given.startswith(keys.SAVED_INDEX) else given
+        if not key.startswith(b"o"):
+            continue
+        if key != given:
+            state.delete(given)
+        if (raw := state.store.get(key)) is None:
+            continue
+        if is_unused(state, key, raw):
+            unused.append(key)
+        else:
+            original, until = keys.saved_fields(key)
+            state.index_saved_row(key, state.snapshots_of(keys.number_of(original)).last_before(until + 1))
+    if op.scanned and op.scanned >= index_status(state).changed:
+        _put_index_status(state, is_complete=True)
+    _drop(state, DropSavedRows(tuple(unused), op.completes))
 
 
 def _drop(state: State, op: DropSavedRows) -> None:

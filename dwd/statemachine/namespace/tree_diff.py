@@ -11,6 +11,7 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT
 from dwd.model.inode import Inode
+from dwd.model.limits import FILE_BYTES_MAX
 from dwd.statemachine.namespace.queries import lookup
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
@@ -104,6 +105,6 @@ def _xattrs(state: State, inode: Inode) -> dict[bytes, bytes]:
     return {key: records.XATTR.decode(raw).value for key, raw in rows}
 
 
-def _extents(state: State, inode: Inode) -> Iterator[tuple[bytes, int]]:
-    for key, raw in state.store.range(*keys.rows_of(b"E", inode.number)):
-        yield key, records.ANY.decode(raw).changed
+def _extents(state: State, inode: Inode) -> Iterator[tuple[int, int]]:
+    for offset, extent in state.extents(inode.number, 0, FILE_BYTES_MAX):
+        yield offset, extent.changed

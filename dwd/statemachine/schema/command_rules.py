@@ -153,7 +153,7 @@ RULES: Final = checked_rules([
     *_internal(
         commands.Relocate, commands.Reap, commands.ForgetSegments, commands.MigrateShards, commands.SetProtection,
         commands.SetPolicy, commands.PutBrick, commands.PutConversion, commands.DropConversion, commands.RecordScrub,
-        commands.ReencodeSegment, commands.PurgeTrash, commands.RecountTrash,
+        commands.ReencodeSegment, commands.PurgeTrash, commands.RecountTrash, commands.ReapTombstones,
     ),
     *_internal(*get_args(RepairOperation)),
     # Sessions, leases and read levels belong to one cluster.

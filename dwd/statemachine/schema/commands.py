@@ -210,6 +210,12 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=11):
     numbers: tuple[InodeNumber, ...]
 
 
+class ReapTombstones(msgspec.Struct, frozen=True, array_like=True, tag=190):
+    """Remove a bounded number of the dead extents of some files. Requires cluster version BOUNDED_COMMANDS."""
+
+    numbers: tuple[InodeNumber, ...]
+
+
 class PurgeTrash(msgspec.Struct, frozen=True, array_like=True, tag=172):
     """Delete rows of table 0 with their orphans. The outcome's value is the number that need another command."""
 
@@ -646,6 +652,7 @@ Operation: TypeAlias = (
     | Relocate
     | FileOperation
     | Reap
+    | ReapTombstones
     | RemovalBy
     | PurgeTrash
     | RecountTrash

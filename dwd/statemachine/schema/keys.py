@@ -23,6 +23,7 @@ CA_ROTATION: Final = b"A"
 UNNAMED_COUNT: Final = b"t"
 SHARED_TOTAL: Final = b"u"
 SNAPSHOT_DELETED: Final = b"q"
+SAVED_INDEX: Final = b"6"
 COOKIE_ORDINAL_BITS: Final = 7  # a cookie distinguishes up to 128 names with the same hash in one directory
 COOKIE_FIRST: Final = 3  # 0 is the start; 1 and 2 are reserved for the mount's . and ..
 _HASH_BITS: Final = 55
@@ -99,8 +100,18 @@ def extent(number: InodeNumber, offset: int) -> bytes:
 
 
 def extent_offset(key: bytes) -> int:
-    """Return the file offset in a key of table E or c."""
+    """Return the file offset in a key of table E, c or 5."""
     return int.from_bytes(key[9:17], "big")
+
+
+def tombstone(number: InodeNumber, end: int) -> bytes:
+    """Return a key of table 5: ranges of table E whose rows are dead, by file and end offset."""
+    return _pair(b"5", number, end)
+
+
+def dead_bytes(number: InodeNumber) -> bytes:
+    """Return a key of table 7: by how much a file's rows in table E exceed its allocated bytes."""
+    return _number(b"7", number)
 
 
 def inline(number: InodeNumber) -> bytes:
@@ -363,6 +374,16 @@ def saved(key: bytes, until: int) -> bytes:
     Names contain no zero byte, so the table has the order of the original keys.
     """
     return b"o" + key + b"\0" + until.to_bytes(8, "big")
+
+
+def saved_for(snapshot_id: int, saved_key: bytes) -> bytes:
+    """Return a key of table 6: the keys of table o, by the latest snapshot known to contain the row."""
+    return _number(b"6", snapshot_id) + saved_key
+
+
+def saved_key_of(key: bytes) -> bytes:
+    """Return the key of table o in a key of table 6."""
+    return key[9:]
 
 
 def saved_fields(key: bytes) -> tuple[bytes, int]:

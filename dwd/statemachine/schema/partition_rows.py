@@ -10,7 +10,7 @@ from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.partition_table import PartitionTable
 from dwd.statemachine.schema.store import Store
 
-_BY_INODE: Final = frozenset(b"0 1 2 3 B D E I J O P X f j oD oE oI oX ri".split())  # key prefixes
+_BY_INODE: Final = frozenset(b"0 1 2 3 5 7 B D E I J O P X f j o5 oD oE oI oX ri".split())  # key prefixes
 _BY_SEGMENT: Final = frozenset(b"G S T u".split())
 _PREFIXES: Final = sorted(_BY_INODE | _BY_SEGMENT)
 _QUOTAS: Final = ord("g")

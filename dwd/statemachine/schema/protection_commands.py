@@ -37,4 +37,10 @@ class DropSavedRows(msgspec.Struct, frozen=True, array_like=True, tag=77):
     completes: LogIndex = LogIndex(0)  # nothing remains of the snapshots that were deleted up to this index
 
 
-SnapshotOperation: TypeAlias = CreateSnapshot | DeleteSnapshot | DropSavedRows
+class ReviewSavedRows(DropSavedRows, frozen=True, array_like=True, tag=191):
+    """Like DropSavedRows, with keys of table o or 6, and index the rows that remain. Requires BOUNDED_COMMANDS."""
+
+    scanned: LogIndex = LogIndex(0)  # every row that table o had at this index has been reviewed
+
+
+SnapshotOperation: TypeAlias = CreateSnapshot | DeleteSnapshot | DropSavedRows | ReviewSavedRows

@@ -102,6 +102,22 @@ class InlineRecord(msgspec.Struct, frozen=True, array_like=True):
     bytes: int
 
 
+class TombstoneRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table 5: the rows of table E that begin in [start, end) are no longer part of their file."""
+
+    changed: LogIndex
+    start: int
+    end: int
+    made: LogIndex  # no later snapshot contains those rows
+
+
+class SavedIndexRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table 6: the first row, which tells whether the others list all of table o. Those have only `changed`."""
+
+    changed: LogIndex
+    is_complete: bool = False
+
+
 class ContentsRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table T: the file ranges packed into a segment. Every extent in the segment lies within one of them.
 
@@ -157,7 +173,10 @@ class TrashUsageRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CountRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Table t: the number of unnamed files. Table u: the excess live bytes of one segment, or of all."""
+    """Table t: the number of unnamed files. Table u: the excess live bytes of one segment, or of all.
+
+    Table 7: the length of a file's rows in table E, dead ones included, minus its allocated bytes.
+    """
 
     changed: LogIndex
     count: int
@@ -619,6 +638,8 @@ INODE = _InodeFormat(Inode)
 ENTRY = Format(EntryRecord)
 XATTR = Format(XattrRecord)
 EXTENT = Format(Extent)
+TOMBSTONE = Format(TombstoneRecord)
+SAVED_INDEX = Format(SavedIndexRecord)
 INLINE = Format(InlineRecord)
 SEGMENT = Format(Segment)
 CONTENTS = Format(ContentsRecord)

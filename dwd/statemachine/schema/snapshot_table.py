@@ -7,7 +7,7 @@ from typing import Final
 from dwd.model.ids import LogIndex
 from dwd.statemachine.schema.records import SnapshotRecord
 
-VERSIONED_TABLES: Final = b"IDXE"  # each key begins with an inode number
+VERSIONED_TABLES: Final = b"IDXE5"  # each key begins with an inode number
 
 
 class SnapshotTable:

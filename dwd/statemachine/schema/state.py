@@ -6,10 +6,11 @@ Every stored record carries the log index of the command that wrote it.
 import errno
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import islice
 
 from msgspec.structs import replace
 
-from dwd.model.cluster_version import BASELINE, BRICK_INDEX, LEAVING_REGIONS, NETWORK_ACCESS
+from dwd.model.cluster_version import BASELINE, BOUNDED_COMMANDS, BRICK_INDEX, LEAVING_REGIONS, NETWORK_ACCESS
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import (
     BrickId,
@@ -56,6 +57,7 @@ from dwd.statemachine.schema.records import (
     SessionRecord,
     SnapshotRecord,
     TokenRecord,
+    TombstoneRecord,
     TrashUsageRecord,
     VolumeRecord,
     XattrRecord,
@@ -69,7 +71,11 @@ from dwd.statemachine.schema.undo import Undo
 class State:
     """The namespace state that queries read and apply() changes."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, *, assumes_tombstones: bool = False) -> None:
+        """Open a store. `assumes_tombstones` is for one whose table 7 does not tell which files have tombstones."""
+        self._assumes_tombstones = assumes_tombstones
+        self._has_dead_bytes: bool | None = None  # cache: whether table 7 has rows
+        self.extents_cut = 0  # examined for removal by the current command
         self.store = store  # without the rows of partitions that are arriving or leaving
         self.all_rows = store
         self.brick_index = BrickIndex(store)
@@ -116,7 +122,7 @@ class State:
     def hide_partitions(self) -> None:
         """Update `store`, and the caches of its tables, after a change to the set of hidden partitions."""
         self.store = VisibleRows(self.all_rows, self.partitions) if self.partitions.hidden else self.all_rows
-        self._converting = self._locks = self._trash_usage = None
+        self._converting = self._locks = self._trash_usage = self._has_dead_bytes = None
         self.space_hints.is_trash_outdated = True
         self._reaped_to.clear()
         self.snapshots.by_partition.clear()
@@ -197,7 +203,7 @@ class State:
         self.overwritten.clear()
         self.patched.clear()
         self.index, self.logged, self.time, self.session = index, logged, stamp or logged, session
-        self.is_acknowledged, self.actor = stamp != 0, 0
+        self.is_acknowledged, self.actor, self.extents_cut = stamp != 0, 0, 0
 
     def put_volume(self) -> None:
         """Store the volume record."""
@@ -230,6 +236,16 @@ class State:
             self._note_export(key)
         self.store.delete(key)
 
+    def delete_dead_extent(self, key: bytes, died: LogIndex) -> None:
+        """Remove a row under a tombstone, and save it only for the snapshots from before it died."""
+        self.writes += 1
+        if self.undo is not None:
+            self.undo.note(self.store, key)
+        self._save(key, died)
+        if self.exported:
+            self._note_export(key)
+        self.store.delete(key)
+
     def _put_unversioned(self, key: bytes, value: bytes) -> None:
         if self.exported:
             self._note_export(key)
@@ -239,7 +255,7 @@ class State:
         if (changes := self.exported.get(ranged_partition(key))) is not None:
             changes.note(key)
 
-    def _save(self, key: bytes) -> None:
+    def _save(self, key: bytes, died: int = 0) -> None:
         """Copy a row that is about to change to table o, if a snapshot contains it (ADR 41)."""
         number = InodeNumber(keys.number_of(key))
         snapshots = self.snapshots_of(number)
@@ -250,10 +266,18 @@ class State:
             return
         orphan = self._orphan_row(number)  # later snapshots have no path to the inode
         until = latest.changed if orphan is None else snapshots.last_before(records.ANY.decode(orphan).changed)
+        if died:
+            until = min(until, snapshots.last_before(died))
         if changed <= until:
             self._put_unversioned(keys.saved(key, until), raw)
+            if self.version >= BOUNDED_COMMANDS:
+                self.index_saved_row(keys.saved(key, until), until)
             if key.startswith(b"E"):
                 self.saved_extents.append(records.EXTENT.decode(raw))
+
+    def index_saved_row(self, key: bytes, snapshot_id: LogIndex) -> None:
+        """List a row of table o for review when a snapshot that contains it is deleted."""
+        self.put(keys.saved_for(snapshot_id, key), records.ANY.encode(records.AnyRecord(self.index)))
 
     def _is_newer(self, number: InodeNumber, snapshot: SnapshotRecord) -> bool:
         """Return whether an inode's number shows that it was created after a snapshot.
@@ -364,12 +388,24 @@ class State:
 
     def extents(self, number: InodeNumber, start: int, end: int, limit: int = 0) -> Iterator[tuple[int, Extent]]:
         """Yield (offset, extent) for the extents that begin in [start, end)."""
+        if self.may_have_tombstones(number):
+            return islice(self._extents_between_tombstones(number, start, end, limit), limit or None)
+        return self.extent_rows(number, start, end, limit)
+
+    def _extents_between_tombstones(
+        self, number: InodeNumber, start: int, end: int, limit: int
+    ) -> Iterator[tuple[int, Extent]]:
+        for gap in self.between_tombstones(number, start, end):
+            yield from self.extent_rows(number, *gap, limit)
+
+    def extent_rows(self, number: InodeNumber, start: int, end: int, limit: int = 0) -> Iterator[tuple[int, Extent]]:
+        """Like extents(), including the dead rows under tombstones."""
         for key, raw in self.store.range(keys.extent(number, start), keys.extent(number, end), limit):
             yield keys.extent_offset(key), records.EXTENT.decode(raw)
 
     def last_extent(self, number: InodeNumber) -> tuple[int, Extent] | None:
         """Return a file's last extent with its offset, or None."""
-        return self._last_extent(keys.extent(number, 0), keys.extent(number, 1 << 63))
+        return self._last_extent(number, 0, 1 << 63)
 
     def extent_at(self, number: InodeNumber, offset: int) -> tuple[int, Extent] | None:
         """Return the last extent that begins at or before `offset`, searching back at most one segment length."""
@@ -377,11 +413,15 @@ class State:
         if exact is not None:
             return offset, exact
         first = max(0, offset - SEGMENT_BYTES_MAX + 1)
-        return self._last_extent(keys.extent(number, first), keys.extent(number, offset))
+        return self._last_extent(number, first, offset)
 
-    def _last_extent(self, start: bytes, end: bytes) -> tuple[int, Extent] | None:
-        row = self.store.last(start, end)
-        return None if row is None else (keys.extent_offset(row[0]), records.EXTENT.decode(row[1]))
+    def _last_extent(self, number: InodeNumber, start: int, end: int) -> tuple[int, Extent] | None:
+        while start < end and (row := self.store.last(keys.extent(number, start), keys.extent(number, end))):
+            offset = keys.extent_offset(row[0])
+            if (tombstone := self.tombstone_at(number, offset)) is None:
+                return offset, records.EXTENT.decode(row[1])
+            end = tombstone.start
+        return None
 
     def is_reaped_in_part(self, number: InodeNumber) -> bool:
         """Return whether this node knows that an orphan is partly reaped. Other nodes may know of others."""
@@ -399,7 +439,7 @@ class State:
     def find_extent(self, number: InodeNumber, offset: int) -> Extent | None:
         """Return the extent that begins at `offset`, or None."""
         raw = self.store.get(keys.extent(number, offset))
-        return None if raw is None else records.EXTENT.decode(raw)
+        return None if raw is None or self.tombstone_at(number, offset) else records.EXTENT.decode(raw)
 
     def put_extent(self, number: InodeNumber, offset: int, extent: Extent) -> None:
         """Store an extent."""
@@ -487,6 +527,57 @@ class State:
             self.put(keys.inline(number), records.INLINE.encode(InlineRecord(self.index, count)))
         else:
             self.delete(keys.inline(number))
+
+    # Tombstones
+
+    def may_have_tombstones(self, number: InodeNumber) -> bool:
+        """Return False if all rows of a file in table E are live."""
+        if self._has_dead_bytes is None:
+            self._has_dead_bytes = any(self.store.range(*keys.table(b"7"), 1))
+        return self._assumes_tombstones or (
+            self._has_dead_bytes and self.store.get(keys.dead_bytes(number)) is not None
+        )
+
+    @property
+    def has_tombstones(self) -> bool:
+        """Whether any dead extents remain to be removed."""
+        return self._has_dead_bytes is not False and any(self.store.range(*keys.table(b"5"), 1))
+
+    def next_tombstone(self, number: InodeNumber, offset: int) -> TombstoneRecord | None:
+        """Return a file's first tombstone that ends after `offset`, or None."""
+        rows = self.store.range(keys.tombstone(number, offset + 1), keys.rows_of(b"5", number)[1], 1)
+        return next((records.TOMBSTONE.decode(raw) for _, raw in rows), None)
+
+    def tombstone_at(self, number: InodeNumber, offset: int) -> TombstoneRecord | None:
+        """Return the tombstone that covers the row at an offset, or None."""
+        found = self.next_tombstone(number, offset) if self.may_have_tombstones(number) else None
+        return found if found is not None and found.start <= offset else None
+
+    def between_tombstones(self, number: InodeNumber, start: int, end: int) -> Iterator[tuple[int, int]]:
+        """Yield the parts of [start, end) that no tombstone of a file covers."""
+        while start < end:
+            found = self.next_tombstone(number, start)
+            stop, following = (end, end) if found is None else (min(end, found.start), found.end)
+            if start < stop:
+                yield start, stop
+            start = following
+
+    def put_tombstone(self, number: InodeNumber, start: int, end: int, made: LogIndex) -> None:
+        """Store a tombstone. The file must have a row in table 7."""
+        self.put(keys.tombstone(number, end), records.TOMBSTONE.encode(TombstoneRecord(self.index, start, end, made)))
+
+    def dead_bytes(self, number: InodeNumber) -> int:
+        """Return a file's count in table 7, or 0."""
+        raw = self.store.get(keys.dead_bytes(number)) if self.may_have_tombstones(number) else None
+        return 0 if raw is None else records.COUNT.decode(raw).count
+
+    def put_dead_bytes(self, number: InodeNumber, count: int | None) -> None:
+        """Store a file's count in table 7. None removes the row."""
+        if count is None:
+            self.delete(keys.dead_bytes(number))
+        else:
+            self.put(keys.dead_bytes(number), records.COUNT.encode(records.CountRecord(self.index, count)))
+        self._has_dead_bytes = None if count is None else True
 
     # Orphans
 

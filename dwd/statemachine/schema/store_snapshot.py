@@ -118,7 +118,9 @@ def _stub(number: InodeNumber, current: bytes | None) -> bytes:
 
 def snapshot_state(live: State, volume_id: int) -> State:
     """Return the state of a snapshot, for queries. Raises NamespaceRefusal(ESTALE) if there is no such snapshot."""
-    state = State(SnapshotStore(live, volume_id))
+    has_tombstones = live.has_tombstones or any(live.store.range(b"o5", b"o6", 1))
+    # A partition may arrive later, with tombstones that the snapshot contains.
+    state = State(SnapshotStore(live, volume_id), assumes_tombstones=has_tombstones or live.partitions.in_use)
     state.store = state.all_rows  # `live` hides the partitions that are moving at the time of each read
     return state
 

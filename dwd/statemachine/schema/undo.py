@@ -12,7 +12,8 @@ import attrs
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.statemachine.schema.store import Store
 
-_UNDONE_TABLES: Final = b"IDXEOPnaxl"  # tables that are undone; counters (V, S, B) are adjusted, local tables are kept
+FILE_TABLES: Final = b"IE57"  # the tables that a write changes, by inode
+_UNDONE_TABLES: Final = b"IDXEOPnaxl57"  # counters (V, S, B) are adjusted, local tables are kept
 
 
 @attrs.define(eq=False)

@@ -208,7 +208,7 @@ class SpaceTracker:
         return segments > self._writable.segments
 
     async def wait_for_purge(self, length: int, session: SessionId) -> None:
-        """Wait while a write does not fit only because the leaders have yet to purge the trash."""
+        """Wait while a write does not fit only because the leaders have yet to purge the trash or truncated data."""
         if self._bricks_lack_inodes and self._may_gain_space():
             await self.measure()  # a segment takes the same inodes whatever its length, so the estimate is too high
         deadline = trio.current_time() + _PURGE_WAIT_S
@@ -219,7 +219,7 @@ class SpaceTracker:
         state = self._state
         if self.trash_inodes() or (state.trash_period_s and not state.partitions.is_root):  # it knows only its own
             self._trash_seen_at = trio.current_time()
-        return trio.current_time() - self._trash_seen_at < _RECLAIM_S
+        return state.has_tombstones or trio.current_time() - self._trash_seen_at < _RECLAIM_S
 
     def inodes(self) -> int:
         """Return the number of inodes in the volume, without the trash."""

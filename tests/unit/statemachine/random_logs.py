@@ -40,6 +40,7 @@ from dwd.statemachine.schema.commands import (
     PutToken,
     RaiseVersion,
     Reap,
+    ReapTombstones,
     RecallLeases,
     ReclaimLease,
     RecordScrub,
@@ -85,7 +86,13 @@ from dwd.statemachine.schema.file_commands import (
 )
 from dwd.statemachine.schema.outcomes import Outcome
 from dwd.statemachine.schema.partition_commands import PartitionOperation
-from dwd.statemachine.schema.protection_commands import CreateSnapshot, DeleteSnapshot, DropSavedRows, PutDocument
+from dwd.statemachine.schema.protection_commands import (
+    CreateSnapshot,
+    DeleteSnapshot,
+    DropSavedRows,
+    PutDocument,
+    ReviewSavedRows,
+)
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, ScanQuota
 from dwd.statemachine.schema.records import ConversionState
 from dwd.statemachine.schema.region_commands import DissolveRegionGroup, PurgeRegionRows
@@ -132,6 +139,7 @@ def version_7_operations(rng, parent, number, next_number):
         *(UnlinkBy(parent, b"new", 7), RemoveDirectoryBy(parent, b"new", 7), PurgeTrash((b"V", b"0"))),
         RecountTrash(((number, 1, 0),)),
         *repair_examples.OPERATIONS,
+        *(ReapTombstones((number,)), ReviewSavedRows((b"V", b"6", b"o"))),
         MarkJournal(b"", 0, 1, 1, 0, False),
         MakeUnmetered(parent, next_number, FILE, 1, 2),
         ReplaceOnCredit(parent, rng.choice(NAMES), number, credit=9),

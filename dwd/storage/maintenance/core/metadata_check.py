@@ -172,9 +172,10 @@ def _extents(state: State, result: MetadataCheckResult) -> Iterator[None]:
         subject = f"inode {number} at byte {offset}"
         result.extents += 1
         result.allocated[number] += extent.length
-        if number == previous and offset < end:
-            result.found("overlapping-extents", subject, f"overlaps the previous extent, which ends at {end}")
-        previous, end = number, offset + extent.length
+        if state.tombstone_at(number, offset) is None:
+            if number == previous and offset < end:
+                result.found("overlapping-extents", subject, f"overlaps the previous extent, which ends at {end}")
+            previous, end = number, offset + extent.length
         if extent.missing:
             result.missing[number] += extent.length
         elif extent.inline:
@@ -243,7 +244,7 @@ def _inodes(state: State, result: MetadataCheckResult) -> Iterator[None]:
         subject = f"inode {inode.number}"
         if keys.number_of(key) != inode.number:
             result.found("wrong-number", subject, f"is stored under key {keys.number_of(key)}")
-        for code, have, want in () if inode.number in result.frozen else _expectations(result, inode):
+        for code, have, want in () if inode.number in result.frozen else _expectations(state, result, inode):
             if have != want:
                 result.found(code, subject, f"recorded {have}, counted {want}")
         if state.live_project(inode):
@@ -282,7 +283,7 @@ def _retention(state: State, result: MetadataCheckResult) -> Iterator[None]:
         yield
 
 
-def _expectations(result: MetadataCheckResult, inode: Inode) -> Iterator[tuple[str, int, int]]:
+def _expectations(state: State, result: MetadataCheckResult, inode: Inode) -> Iterator[tuple[str, int, int]]:
     number = inode.number
     named = result.links[number]
     if inode.is_directory:
@@ -291,7 +292,7 @@ def _expectations(result: MetadataCheckResult, inode: Inode) -> Iterator[tuple[s
         yield "wrong-entry-count", inode.size, result.children[number]
     else:
         yield "wrong-link-count", inode.links, named
-    yield "wrong-allocation", inode.allocated, result.allocated[number]
+    yield "wrong-allocation", inode.allocated, result.allocated[number] - state.dead_bytes(number)
 
 
 def _segments(state: State, result: MetadataCheckResult) -> Iterator[None]:

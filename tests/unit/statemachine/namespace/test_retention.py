@@ -45,7 +45,7 @@ CLASSES = {
     "seals or unseals": "Retain PlaceHold ReleaseHold AdvanceRetentionClock",
     "creates an inode": "MakeVolume MakeNode MakeUnnamed MakeUnmetered",
     "affects only what has no link or reference": """Reap ReleaseUnnamed CloseSession ForgetSegments DropSavedRows
-        SuspendSession PurgeTrash RecountTrash MarkJournal""",
+        SuspendSession PurgeTrash RecountTrash MarkJournal ReapTombstones ReviewSavedRows""",
     "is applied as Unlink or RemoveDirectory": "UnlinkBy RemoveDirectoryBy",
     "changes how data is stored or counted": """IndexSegments MigrateSegments UpdateShardQueues
         Relocate MigrateShards ReencodeSegment SetProtection SetPolicy

@@ -33,6 +33,7 @@ from dwd.statemachine.schema.commands import (
     PutNode,
     PutToken,
     Reap,
+    ReapTombstones,
     RecordScrub,
     RecountTrash,
     Relocate,
@@ -58,6 +59,7 @@ from dwd.statemachine.schema.commands import (
 from dwd.statemachine.schema.file_commands import MakeUnmetered, ReplaceOnCredit
 from dwd.statemachine.schema.outcomes import Done, Outcome, Refused, pack_outcome, unpack_outcome
 from dwd.statemachine.schema.partition_commands import PartitionOperation
+from dwd.statemachine.schema.protection_commands import ReviewSavedRows
 from dwd.statemachine.schema.records import (
     ConversionState,
 )
@@ -211,6 +213,7 @@ def test_commands_have_not_changed() -> None:
         *map(type, returning_mounts.OPERATIONS),
         *(DissolveRegionGroup, PurgeRegionRows),  # tests/unit/statemachine/geo/test_dissolution.py
         *(MakeUnmetered, ReplaceOnCredit),  # tests/unit/statemachine/namespace/test_quotas.py
+        *(ReapTombstones, ReviewSavedRows),  # tests/unit/statemachine/namespace/test_tombstones.py
         MarkJournal,  # tests/unit/dwfs/engine/test_journal_file.py
         RecountTrash,  # tests/unit/statemachine/namespace/test_trash.py
         *get_args(PartitionOperation),  # tests/partitions/test_formats.py
