@@ -177,6 +177,9 @@ ORPHANS: Final = gauge("dwfs_orphans", "Unlinked files that may still be open.")
 ORPHANS_REAPED: Final = counter("dwfs_orphans_reaped_total", "Unlinked files deleted after they were closed.")
 GARBAGE_SEGMENTS: Final = counter("dwfs_garbage_segments_total", "Dead segments removed by garbage collection.")
 GARBAGE_STRAYS: Final = counter("dwfs_garbage_strays_total", "Unreferenced shards removed by garbage collection.")
+SMALL_SEGMENTS: Final = gauge(
+    "dwfs_small_segments", "Segments under 2 MiB that this node has noted for merging, up to 65,536."
+)
 REPACKED_SEGMENTS: Final = counter("dwfs_repacked_segments_total", "Segments written by compaction.")
 REPACKED: Final = counter("dwfs_repacked_bytes_total", "Bytes moved by compaction.")
 DEFRAGMENT_WAITING: Final = gauge("dwfs_defragment_waiting_files", "Files waiting to be examined for fragmentation.")

@@ -148,6 +148,13 @@ def test_without_inodes_the_volume_is_full_until_files_are_deleted(volumes, layo
     assert _write(volume.path / "new", 24 * MIB) == 24 * MIB
 
 
+def test_more_small_files_can_be_synced_than_the_bricks_have_inodes(volumes):
+    volume = _on_disks(volumes(), ["size=1g,nr_inodes=1300"] * 6)
+    for index in range(2000):
+        durably(volume.path / str(index), PIECE[index : index + 70 * KIB])
+    assert all((volume.path / str(index)).read_bytes() == PIECE[index : index + 70 * KIB] for index in range(2000))
+
+
 def test_a_file_that_a_snapshot_had_is_purged_without_later_ones(volumes):
     volume = _on_disks(volumes(), ["size=64m"] * 6)
     volume.request("trash set", "--days", "1")

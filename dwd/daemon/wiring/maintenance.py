@@ -32,6 +32,7 @@ from dwd.storage.maintenance.rebalance import Rebalancer
 from dwd.storage.maintenance.scrub import Scrubber
 from dwd.storage.maintenance.segment_locks import SegmentLocks
 from dwd.storage.maintenance.shard_migration import ShardMigrator
+from dwd.storage.maintenance.small_segments import SmallSegmentMerger
 from dwd.storage.maintenance.throttle import BackgroundThrottle
 from dwd.storage.metastore.sqlite_snapshot import open_snapshot
 from dwd.system.host.wall_clock import SystemClock
@@ -53,6 +54,7 @@ class MaintenanceServices:
     garbage: GarbageCollector
     converter: Converter
     defragmenter: Defragmenter
+    merger: SmallSegmentMerger
     ejector: Ejector
     mirroring: MirrorMaintainer
 
@@ -60,7 +62,7 @@ class MaintenanceServices:
     def leader_tasks(self) -> Sequence[Callable[[], Awaitable[None]]]:
         """Tasks that run only on the leader."""
         services = (self.garbage, self.compactor, self.healer, self.rebalancer, self.scrubber, self.converter)
-        return [service.run for service in (*services, self.migrator, self.defragmenter)]
+        return [service.run for service in (*services, self.migrator, self.defragmenter, self.merger)]
 
 
 def build_maintenance(
@@ -124,6 +126,7 @@ def build_maintenance(
         scrubber=scrubber,
         garbage=garbage,
         defragmenter=defragmenter,
+        merger=SmallSegmentMerger(metadata, compactor, throttle, space, holds, garbage),
         converter=Converter(metadata, segments, compactor, throttle, partial(open_snapshot, resources.data_dir.store)),
         ejector=Ejector(metadata, resources.bricks, resources.identity.protection),
         mirroring=mirroring,

@@ -1,8 +1,8 @@
 """Deduplication of replicated segments, so that a copy of a large file does not cross the link again.
 
 Segments are matched by digest, and the local data is verified against that digest when it is read. The index is a cache
-on the leader. It covers the segments that existed when the node became leader and those received since. On a miss, the
-segment is fetched.
+on the leader. It covers the latest segments from before the node became leader and those received since. On a miss,
+the segment is fetched.
 """
 
 from typing import Final
@@ -40,12 +40,16 @@ class DedupIndex:
             self._by_digest[segment.digest] = segment.id
 
     async def scan_segments(self) -> None:
-        """Index all segments of the volume."""
-        slicer, first = TimeSlicer(), SegmentId(0)
-        while rows := list(self._state.store.range(keys.segment(first), keys.table(b"S")[1], _ROWS)):
-            for _, raw in rows:
+        """Index the segments with the highest ids, as many as the index holds."""
+        store, slicer, (start, end) = self._state.store, TimeSlicer(), keys.table(b"S")
+        pages, rows = list[tuple[bytes, bytes]](), 0
+        while rows < _KNOWN_MAX and (last := store.last(start, end)) is not None:
+            pages.append((keys.segment(SegmentId(max(0, keys.number_of(last[0]) - _ROWS))), last[0] + b"\0"))
+            end, rows = pages[-1][0], rows + len(list(store.range(*pages[-1])))
+            await slicer.pause()
+        for page in reversed(pages):
+            for _, raw in store.range(*page):
                 self.note(records.SEGMENT.decode(raw))
-            first = SegmentId(keys.number_of(rows[-1][0]) + 1)
             await slicer.pause()
 
     async def read(self, remote: Segment) -> Buffer | None:

@@ -318,10 +318,7 @@ def apply_freed_bytes(state: State, freed: Counter[SegmentId]) -> None:
             if segment is not None:
                 shared_rows.update(state, segment, segment.live - count)
                 state.put_segment(replace(segment, live=segment.live - count))
-                if 0 < segment.live - count < segment.length:
-                    state.space_hints.note_partly_dead(number)
-                else:
-                    state.space_hints.partly_dead.discard(number)
+                state.space_hints.note_live(segment, segment.live - count)
 
 
 def is_sealed_against(inode: Inode | None, data: FileData) -> bool:
@@ -377,7 +374,8 @@ def _record_new_segment(state: State, segment: Segment | None, placed: list[Pack
     if segment is not None:
         live = sum(p.length for p in placed)
         invariant(live <= segment.length, "N3", segment)
-        state.put_segment(replace(segment, live=live))
+        state.put_segment(segment := replace(segment, live=live))
+        state.space_hints.note_if_small(segment)
         state.weak_segments += segment.is_fallback or NO_BRICK in segment.bricks
         if live:
             state.put_contents(segment.id, tuple(placed))

@@ -71,7 +71,7 @@ from dwd.statemachine.schema.undo import Undo
 class State:
     """The namespace state that queries read and apply() changes."""
 
-    def __init__(self, store: Store, *, assumes_tombstones: bool = False) -> None:
+    def __init__(self, store: Store, *, assumes_tombstones: bool = False) -> None:  # noqa: PLR0915 - one per field
         """Open a store. `assumes_tombstones` is for one whose table 7 does not tell which files have tombstones."""
         self._assumes_tombstones = assumes_tombstones
         self._has_dead_bytes: bool | None = None  # cache: whether table 7 has rows

@@ -7,6 +7,7 @@ This module also executes the plans for conversions, upgrades and mixed segments
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
+from heapq import nsmallest
 from typing import Final, Protocol, TypeVar
 
 import trio
@@ -21,11 +22,12 @@ from dwd.placement.rendezvous import ShardPlacer
 from dwd.statemachine.namespace.partitions import MOVED
 from dwd.statemachine.namespace.queries import Move
 from dwd.statemachine.schema.commands import Relocate, Relocation
+from dwd.statemachine.schema.space_hints import LIVE_SHARE_MIN
 from dwd.storage.maintenance.core.compaction_plan import (
-    LIVE_SHARE_MIN,
     CompactionPlan,
     planning_compaction,
     planning_inline,
+    planning_segments,
     runs_of,
 )
 from dwd.storage.metadata.metadata import Metadata
@@ -41,6 +43,7 @@ _IN_LOOP_BYTES_MAX = 128 * 1024  # copying this much from memory is cheaper than
 _INLINE_PLANS_MAX = 8  # plans per round; together somewhat more than the high-water mark
 _INLINE_AGE_S = 30.0  # inline data is packed after this long even if there is little of it
 _URGENT_LIVE_SHARE = 0.95  # while space is short, a segment is compacted if that frees a twentieth of it
+_NOTED_MAX = 256  # noted segments examined per round
 _URGENT_PLANS_MAX = 64  # per round
 
 _Plan = TypeVar("_Plan")
@@ -103,7 +106,20 @@ class Compactor:
             if self.collector is not None and self.collector.wants_compaction():
                 await self._compact_urgently(self.collector)
             elif not (is_deferred or self._yield_budget.should_yield(_PERIOD_S)):
-                await self._compact()
+                await self._compact_noted_or_scan()
+
+    async def _compact_noted_or_scan(self) -> None:
+        """Compact where data has died, or else continue the scan, which takes a day for 44 million segments."""
+        state, hints = self._metadata.state, self._metadata.state.space_hints.mostly_dead
+        numbers = nsmallest(_NOTED_MAX, hints)
+        hints.difference_update(numbers)
+        segments = list(filter(None, map(state.find_segment, numbers)))
+        plan, finished = await run_time_sliced(planning_segments(state, segments, self._segments.protection))
+        with suppress(NoSpace):  # the scan retries it
+            if plan.moves and await self.perform(plan, frees_sources=True):
+                hints.update(segment.id for segment in segments[finished:])
+                return
+        await self._compact()
 
     async def _compact_urgently(self, collector: Collector) -> None:
         """Compact without pauses, beginning where data has recently died."""

@@ -36,6 +36,8 @@ RESCAN_S: Final = 3600.0  # minimum interval between scans
 RETRY_S: Final = 30.0  # while rewriting is not possible
 _ROW_S: Final = 50e-6  # pause per row examined without result, which keeps a scan to a few percent of a core
 _PAUSE_S: Final = 0.05  # likewise, per page of the extent table or check of the queue
+_FAST_PAGES: Final = 32  # of a scan; later ones are slow, so that idle CPU use does not grow with the volume
+_SLOW_PAGE_S: Final = 4.0
 _YIELD_S: Final = 0.25
 _FREE_BYTES_MIN: Final = 8 * SEGMENT_BYTES_MAX  # the old data is freed only later
 _RESCAN_AFTER: Final = frozenset({DeleteSnapshot, DropSavedRows, RaiseVersion})  # more may then be moved or joined
@@ -97,10 +99,11 @@ class Defragmenter:
 
     async def _work(self, queue: DefragmentQueue) -> None:
         scan_at = trio.current_time() + FIRST_SCAN_S
-        position: InodeNumber | None = None  # of the scan in progress
+        position: bytes | None = None  # of the scan in progress
+        pages = 0
 
         async def step() -> None:
-            nonlocal scan_at, position
+            nonlocal scan_at, position, pages
             self._wake.clear()
             is_scan_wanted = self._needs_scan or position is not None
             await self._wake.wait_until(min(queue.next_due(), scan_at if is_scan_wanted else math.inf))
@@ -109,9 +112,11 @@ class Defragmenter:
             if is_scan_wanted and trio.current_time() >= scan_at:
                 if position is None:
                     self._needs_scan = queue.has_dropped = False
-                position = await self._scan(queue, position or InodeNumber(0))
+                position = await self._scan(queue, position or b"")
                 self._totals.scans += position is None
-                scan_at = trio.current_time() + (RESCAN_S if position is None else 0)
+                pages = 0 if position is None else pages + 1
+                pause_s = RESCAN_S if position is None else _SLOW_PAGE_S if pages >= _FAST_PAGES else 0
+                scan_at = trio.current_time() + pause_s
             await trio.sleep(_PAUSE_S)
 
         await run_loop("defragmentation", step)
@@ -120,7 +125,7 @@ class Defragmenter:
     def _index(self) -> int:
         return self._metadata.state.volume.changed
 
-    async def _scan(self, queue: DefragmentQueue, first: InodeNumber) -> InodeNumber | None:
+    async def _scan(self, queue: DefragmentQueue, first: bytes) -> bytes | None:
         found, following = find_candidates(self._metadata.state, first)
         for number in found:
             if number not in queue.waiting:

@@ -4,7 +4,7 @@ The plans are pure; dwd.storage.maintenance.compaction executes them. A segment 
 is live, or sooner if space is short. All data in a new segment has one protection, that of the files it belongs to.
 """
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Sequence
 from typing import Final
 
 import attrs
@@ -12,14 +12,14 @@ import attrs
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_RANGES_MAX
 from dwd.model.protection import Protection
-from dwd.model.segment import Extent
+from dwd.model.segment import Extent, Segment
 from dwd.model.units import KIB
 from dwd.statemachine.namespace.policies import effective
 from dwd.statemachine.namespace.queries import Move, live_extents_in_ranges
 from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.space_hints import LIVE_SHARE_MIN
 from dwd.statemachine.schema.state import State
 
-LIVE_SHARE_MIN: Final = 0.5
 _SCAN_ROWS: Final = 512  # rows examined per plan, to bound planning time
 _LOOKUP_RANGES: Final = 256  # ranges looked up between yields: about five milliseconds
 _GAP_BYTES_MAX: Final = 64 * KIB  # reading a dead gap up to this size is cheaper than a second read
@@ -101,18 +101,28 @@ def planning_compaction(
     """Plan to move the live data of the segments with ids above `after` of which less than `live_share` is live.
 
     Return the plan and the id to resume after (0: from the start). The plan covers the first protection found; data
-    with another protection is left for the next plan.
+    with another protection is left for the next plan. The small segments that it passes are noted for merging.
 
     This generator yields every few milliseconds, and the state may change meanwhile. Extents that have changed are
     skipped when the plan is applied.
     """
     start = keys.segment(SegmentId(after + 1))
-    rows = list(state.store.range(start, keys.table(b"S")[1], _SCAN_ROWS))
+    segments = [records.SEGMENT.decode(raw) for _, raw in state.store.range(start, keys.table(b"S")[1], _SCAN_ROWS)]
+    for segment in segments:
+        state.space_hints.note_if_small(segment)
+    plan, finished = yield from planning_segments(state, segments, default, live_share)
+    if finished == len(segments) < _SCAN_ROWS:
+        return plan, SegmentId(0)
+    return plan, segments[finished - 1].id if finished else after
+
+
+def planning_segments(
+    state: State, segments: Sequence[Segment], default: Protection, live_share: float = LIVE_SHARE_MIN
+) -> Generator[None, None, tuple[CompactionPlan, int]]:
+    """Like planning_compaction() for given segments. Return the plan and how many of the first need no further one."""
     packing = _CompactionPlanBuilder(state, default)
-    seen = after
-    left: SegmentId | None = None  # resume position before the first segment with data left over
-    for _, raw in rows:
-        segment = records.SEGMENT.decode(raw)
+    finished = len(segments)
+    for position, segment in enumerate(segments):
         if segment.live < segment.length * live_share:
             live_moves: list[Move] = []
             contents = state.contents(segment.id)
@@ -128,13 +138,11 @@ def planning_compaction(
             if not packing.fits(alike):
                 # A segment too large for one plan is split over several, of which this is the first.
                 plan = packing.plan() if packing.moves else bounded(alike, packing.protection)
-                return plan, seen if left is None else left
+                return plan, min(finished, position)
             packing.add(alike)
-            if len(alike) < len(live_moves) and left is None:
-                left = seen
-        seen = segment.id
-    following = seen if len(rows) == _SCAN_ROWS else SegmentId(0)
-    return packing.plan(), following if left is None else left
+            if len(alike) < len(live_moves):
+                finished = min(finished, position)
+    return packing.plan(), finished
 
 
 class _CompactionPlanBuilder:

@@ -18,7 +18,7 @@ from dwd.model.segment import Extent
 from dwd.model.units import KIB, MIB
 from dwd.statemachine.namespace.files import may_join
 from dwd.statemachine.namespace.queries import Move, live_extents_in_ranges
-from dwd.statemachine.schema import keys
+from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.state import State
 
 BREAKS_MIN: Final = 16  # that rewriting a window must remove
@@ -37,15 +37,17 @@ class Window:
     rows: int  # extents examined
 
 
-def find_candidates(state: State, first: InodeNumber) -> tuple[list[InodeNumber], InodeNumber | None]:
-    """Return the next files, from `first` on, that have enough extents to be fragmented, and where to resume."""
-    rows = state.store.range(keys.extent(first, 0), keys.table(b"E")[1], _SCAN_ROWS)
-    counts = Counter(InodeNumber(keys.number_of(key)) for key, _ in rows)
+def find_candidates(state: State, start: bytes) -> tuple[list[InodeNumber], bytes | None]:
+    """Return the files with many small extents in one page of table E from key `start` on, and where to resume."""
+    first, end = keys.table(b"E")
+    rows = list(state.store.range(max(first, start), end, _SCAN_ROWS))
+    small = (key for key, raw in rows if records.EXTENT.decode(raw).length <= _EXTENT_BYTES_MAX)
+    counts = Counter(InodeNumber(keys.number_of(key)) for key in small)
     found = [number for number, count in counts.items() if count > BREAKS_MIN]
-    if counts.total() < _SCAN_ROWS:
+    if len(rows) < _SCAN_ROWS:
         return found, None
-    last = max(counts)
-    return found, InodeNumber(last + 1) if counts[last] > BREAKS_MIN else last
+    last = keys.number_of(rows[-1][0])
+    return found, keys.rows_of(b"E", last)[1] if last in found else rows[-BREAKS_MIN][0]  # the pages overlap
 
 
 def planning_window(

@@ -8,7 +8,7 @@ import trio
 from dwd.model.errors import SegmentLost
 from dwd.model.ids import InodeNumber, SegmentId
 from dwd.model.segment import Segment
-from dwd.statemachine.schema.commands import FileData, SetPolicy, StoreData
+from dwd.statemachine.schema.commands import FileData, SetAttributes, SetPolicy, StoreData
 from dwd.storage.maintenance.compaction import Compactor
 from dwd.storage.maintenance.core.compaction_plan import CompactionPlan
 from dwd.storage.metadata.metadata import Metadata
@@ -154,3 +154,15 @@ async def test_a_stream_of_inline_writes_creates_no_tiny_segments(autojump_clock
         CompactorWithConcurrentWrites(cast("Metadata", metadata), cast("Segments", segments), collector=None), 10
     )
     assert len(segments.wanted) == 1
+
+
+async def test_a_segment_is_compacted_when_its_data_dies_and_not_when_the_scan_arrives(autojump_clock) -> None:
+    volume = Volume()
+    number = volume.make(b"file").number
+    for index in range(3000):
+        volume.write(number, 10 * index, bytes(10))
+    volume.do(SetAttributes(number, size=29_991))
+    last = max(volume.written)
+    await run_for(Compactor(DirectMetadata(volume), MemorySegments(volume, MIRROR), collector=None), 2)
+    assert volume.state.find_segment(last) is None
+    volume.check()

@@ -12,6 +12,7 @@ from dwd.codec.budget import Budget
 from dwd.model.cluster_version import JOINED_EXTENTS
 from dwd.model.ids import InodeNumber, LogIndex, NodeId, SessionId
 from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.segment import Extent
 from dwd.model.units import KIB, MIB
 from dwd.monitoring.defragmentation import DefragmentationMonitor
 from dwd.statemachine.schema.commands import CloseSession, OpenSession, RaiseVersion, SetAttributes
@@ -142,8 +143,20 @@ def test_a_scan_finds_a_file_that_begins_at_the_end_of_a_page():
         world.write(world.make(b"%d" % name).number, 0, b"small")
     number = world.file()
     world.patch(number, 20)
-    assert find_candidates(world.state, InodeNumber(0)) == ([], number)
-    assert find_candidates(world.state, number) == ([number], None)
+    found, following = find_candidates(world.state, b"")
+    assert (found, find_candidates(world.state, following)) == ([], ([number], None))
+
+
+async def test_the_scan_of_a_large_volume_reads_a_fixed_number_of_rows_a_second(autojump_clock, monkeypatch):
+    world, rows = World(), []
+    number = world.make(b"large").number
+    for index in range(60_000):
+        world.state.put_extent(number, index * 8 * MIB, Extent(0, 8 * MIB, 1))
+    scan = world.store.range
+    monkeypatch.setattr(world.store, "range", lambda *bounds: (rows.append(1) or row for row in scan(*bounds)))
+    with trio.move_on_after(60):
+        await world.defragmenter.run()
+    assert 32 * 1024 < len(rows) < 32 * 1024 + 60 * 256
 
 
 async def test_a_few_patches_do_not_justify_a_rewrite(autojump_clock):
