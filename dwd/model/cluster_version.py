@@ -47,6 +47,7 @@ DATA_CERTIFICATES: Final = 8  # GetDataCertificate
 MAPPED_READS: Final = 8  # MapReads, MapNeighbors, ReportReads and AskTicketKey
 BRICK_INDEX: Final = 8  # the index from bricks to segments, and repair, scrub and sweep on each node
 BOUNDED_COMMANDS: Final = 8  # tombstones, ReapTombstones, the index of saved rows and ReviewSavedRows
+RESUMED_FILES: Final = 8  # TransferPart
 NEWEST: Final = 8
 
 # What each version enables, for `dwd upgrade status` and the upgrade guide. Run scripts/reference after a change.
@@ -103,6 +104,7 @@ FEATURES: Final = {
         "regions that recover from a wrong clock",
         "detection of old copies of a region or of most nodes",
         "truncation in constant time, and snapshot deletion without a scan",
+        "full resyncs that resume within a file",
     ),
 }
 

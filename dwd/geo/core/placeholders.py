@@ -25,7 +25,7 @@ from dwd.statemachine.geo.resync_messages import FileCopy
 from dwd.statemachine.schema.commands import FileData, StoreData
 from dwd.statemachine.schema.state import State
 
-_RANGES_MAX: Final = 4096  # per command, plus the ranges of one more file copy, which has at most this many extents
+_RANGES_MAX: Final = 512  # per command, plus the ranges of one more file copy
 
 
 @attrs.define

@@ -10,12 +10,14 @@ Realms that are or were active-active are in neither tree. They keep merging cha
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
+from typing import Final
 
 import attrs
 
 from dwd.geo.core import divergence
 from dwd.geo.core.resync_target import MerkleDiffResult, preconditions
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.model.region import RealmMode, RegionId, VersionVector
 from dwd.statemachine.geo import comparison, merge, merkle, primary_change
 from dwd.statemachine.geo.merkle import Leaf, MerkleDiff
@@ -23,6 +25,8 @@ from dwd.statemachine.geo.resync_messages import ResyncQuery, ResyncSnapshot, Su
 from dwd.statemachine.schema import keys, records, region_rows
 from dwd.statemachine.schema.records import RealmRecord
 from dwd.statemachine.schema.state import State
+
+_DIFF_ROWS_MAX: Final = 1 << 24  # a diff reads them all in one request, and cannot resume
 
 
 @attrs.frozen
@@ -49,7 +53,8 @@ def is_diff_worthwhile(state: State, region: RegionId, snapshot: ResyncSnapshot)
         and local_realms == remote_realms
         and _can_exclude_active_active(state, snapshot)
     )
-    return is_comparable and bool(_realms(state, region) and _basis(state, region)) and not dissolved
+    is_small = state.volume.inodes + state.volume.used // SEGMENT_BYTES_MAX <= _DIFF_ROWS_MAX
+    return is_comparable and is_small and bool(_realms(state, region) and _basis(state, region)) and not dissolved
 
 
 def _can_exclude_active_active(state: State, snapshot: ResyncSnapshot) -> bool:

@@ -1,7 +1,9 @@
 """The source side of a full resync: replies of bounded size, all computed from one snapshot."""
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
+from itertools import accumulate
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -9,7 +11,7 @@ from msgspec.structs import replace
 from dwd.model.errors import BadRequest
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex, SegmentId
 from dwd.model.inode import Inode
-from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId
 from dwd.model.segment import Extent
 from dwd.statemachine.geo import constraints, merge, merkle, primary_change
@@ -33,6 +35,7 @@ _ROWS_MAX: Final = 4096  # inodes per reply, and rows examined for a reply that 
 _SCAN_ROWS_MAX: Final = 1 << 18  # rows examined for any other reply: a few seconds
 _BYTES_MAX: Final = 512 * 1024  # approximate reply size; one inode's extended attributes may exceed it
 _PIECE_ROWS: Final = 4096  # extents or entries of one inode per reply
+_PIECE_BYTES: Final = 512 * SEGMENT_BYTES_MAX  # of one file per reply: one command writes their placeholders
 _ROW_BYTES: Final = 24
 _HASHES_END: Final = 1 << 55
 
@@ -230,6 +233,8 @@ def _file_copy(state: State, inode: Inode, begin: int, is_lacking: Callable[[Ext
         rows = state.store.range(*keys.rows_of(b"X", inode.number))
         xattrs = tuple((keys.xattr_name(key), records.XATTR.decode(raw).value) for key, raw in rows)
     found = list(state.extents(inode.number, begin, FILE_BYTES_MAX, _PIECE_ROWS))
+    limit = min(_PIECE_ROWS, 1 + bisect_left(list(accumulate(extent.length for _, extent in found)), _PIECE_BYTES))
+    del found[limit:]
     extents: list[tuple[int, int, bool]] = []
     for offset, extent in found:
         is_new = is_lacking(extent)
@@ -237,7 +242,7 @@ def _file_copy(state: State, inode: Inode, begin: int, is_lacking: Callable[[Ext
             extents[-1] = (extents[-1][0], extents[-1][1] + extent.length, is_new)
         else:
             extents.append((offset, extent.length, is_new))
-    end = found[-1][0] + found[-1][1].length if len(found) == _PIECE_ROWS else FILE_BYTES_MAX
+    end = found[-1][0] + found[-1][1].length if len(found) == limit else FILE_BYTES_MAX
     contest = merge_rows.contest(state, inode.number) if not begin and merge.merges(state, inode.realm) else None
     constrained = constraints.of_inodes(state, (inode.number,)) if constraints.exist(state, inode) else None
     return FileCopy(inode, xattrs, tuple(extents), begin, end, contest, constrained)

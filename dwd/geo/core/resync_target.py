@@ -3,7 +3,7 @@
 Inodes and their data come first, then directory entries, then removals, so an entry always refers to an existing inode.
 This module performs no I/O: the caller executes each step and sends back its result. Once the first command is logged,
 the realm records identify what exists only locally (dwd.geo.core.divergence), and the caller must export that before
-the next step. An interrupted resync starts again, but does not resend what was already copied.
+the next step. An interrupted resync starts again, but does not resend what was already copied, even of a file.
 
 A Merkle tree diff (dwd.geo.core.resync_scope) limits the inodes whose existence is checked; without one, all inodes
 are listed. The source sends whatever its change indexes show as changed, plus any silent divergence found by the diff
@@ -11,15 +11,16 @@ or by a comparison.
 """
 
 from bisect import bisect_left
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from itertools import chain, pairwise
+from itertools import chain, islice, pairwise
 from typing import Final, TypeAlias
 
 import attrs
 from msgspec.structs import replace
 
 from dwd.geo.core.placeholders import PlaceholderBatch, announcements
+from dwd.model.cluster_version import RESUMED_FILES
 from dwd.model.errors import BadRequest, Overloaded, RegionRefused
 from dwd.model.ids import EVERY_INODE, ROOT, InodeNumber, LogIndex
 from dwd.model.inode import Inode
@@ -39,7 +40,7 @@ from dwd.statemachine.geo.resync_messages import (
     SuspectInodes,
 )
 from dwd.statemachine.schema import keys, records, region_rows
-from dwd.statemachine.schema.commands import StoreData, Transfer
+from dwd.statemachine.schema.commands import StoreData, Transfer, TransferPart
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.state import State
 
@@ -50,6 +51,7 @@ _TAKE_OVER: Final = (
     "whose `dwd geo ls` lists it"
 )
 AS_A_COPY: Final = "active-active directories must also be copied: restarting the resync"
+_REMOVED_MAX: Final = 1 << 16  # inodes remembered for removal; further ones are found by listing again
 _PIECES_MAX: Final = 1024  # per segment
 
 Piece: TypeAlias = tuple[InodeNumber, int, int]  # (file, offset, length)
@@ -170,6 +172,7 @@ class _ResyncTarget:
         self._region = region
         self._upto = snapshot.moment
         self._removed: list[InodeNumber] = []
+        self._relisted_from = EVERY_INODE  # `_removed` covers the inodes before this one
 
     def steps(self) -> Generator[Step, ResyncStepResult, None]:
         yield opening(self._state, self._region, self._snapshot)
@@ -213,17 +216,33 @@ class _ResyncTarget:
         if absent:  # stop where the first reply did: nothing beyond it has been checked
             last = InodeNumber(min(until, page.position[0] if page.position[1] else page.position[0] - 1))
             page = yield from _request_page(replace(query, until=last, send_in_full=(*send_in_full, *absent)))
-        present = set(page.present)
-        self._removed += [
-            inode.number
-            for inode in local
-            if position[0] <= inode.number < page.position[0] and inode.number not in present
-        ]
-        yield from self._copy_files(page.files)
+        if len(self._removed) < _REMOVED_MAX:
+            self._removed += _gone(local, page)
+        else:
+            self._relisted_from = min(self._relisted_from, position[0])
+        files = list(page.files)
+        for at, copy in enumerate(page.files):
+            files[at] = yield from self._without_copied_part(query, copy)
+        yield from self._copy_files(files)
         if page.position[0] > position[0]:
             through = InodeNumber(page.position[0] - 1)
             yield Transfer(self._region, self._upto, through)
         return page.position
+
+    def _without_copied_part(self, query: ResyncQuery, copy: FileCopy) -> Generator[Step, ResyncStepResult, FileCopy]:
+        """Leave out the unchanged data that an interrupted resync has copied of a file."""
+        number = copy.inode.number
+        offset, index = next((part[1:] for part in self._record.copied_parts if part[0] == number), (0, LogIndex(0)))
+        inode = self._state.find_inode(number) if copy.begin < offset else None
+        if inode is None or not region_rows.is_replicated(self._state, inode) or number in self._suspects.content:
+            return copy
+        query = replace(query, position=(number, copy.begin), until=number, copied=index)
+        page = yield from _request_page(replace(query, send_in_full=(), again=(number,)))
+        if [(each.begin, each.end) for each in page.files] != [(copy.begin, copy.end)]:
+            return copy  # the source does not serve it as its own
+        before = ((at, min(length, offset - at), is_new) for at, length, is_new in page.files[0].extents)
+        after = ((max(at, offset), at + length - max(at, offset), is_new) for at, length, is_new in copy.extents)
+        return replace(copy, extents=tuple(extent for extent in chain(before, after) if extent[1] > 0))
 
     def _query(
         self, position: ResyncPosition, until: InodeNumber, copied: LogIndex, send_in_full: tuple[InodeNumber, ...]
@@ -315,6 +334,8 @@ class _ResyncTarget:
         first_suspect = min(
             (copy.inode.number for copy in files if copy.inode.number in self._suspects.content), default=None
         )
+        large = {copy.inode.number for copy in files if copy.inode.size > SEGMENT_BYTES_MAX}
+        resumable = large - self._suspects.content if self._state.version >= RESUMED_FILES else set()
         for pieces, following in pairwise(chain(groups, [()])):
             data = yield Fetch(pieces)
             if not isinstance(data, StoreData):
@@ -322,7 +343,11 @@ class _ResyncTarget:
             unfinished = (following or pieces[-1:])[0][0]  # earlier files are complete and survive an interruption
             through = min(unfinished, first_suspect or unfinished) - 1
             is_further = through >= files[0].inode.number
-            yield Transfer(self._region, self._upto, InodeNumber(through if is_further else 0), data=data)
+            number, offset, length = pieces[-1]
+            if through == number - 1 and number in resumable:
+                yield TransferPart(self._region, self._upto, InodeNumber(through), data=data, offset=offset + length)
+            else:
+                yield Transfer(self._region, self._upto, InodeNumber(through if is_further else 0), data=data)
         ended = (copy.inode for copy in files if copy.end == FILE_BYTES_MAX)
         if repaired := tuple(inode for inode in ended if inode.number in self._suspects.content):
             yield Transfer(self._region, self._upto, inodes=repaired)
@@ -343,24 +368,50 @@ class _ResyncTarget:
         send_in_full = self._inodes_to_send_in_full(directories, until, set(self._suspects.rows_among(directories)))
         query = self._query(position, until, LogIndex(0), send_in_full)
         page = yield from _request_page(replace(query, names=True, differing=None if differing is None else ()))
-        changes = [change for listing in page.listings for change in _entry_changes(self._state, listing)]
-        yield from self._log_names(changes)
-        return page.position
-
-    def _log_names(
-        self, changes: Sequence[tuple[InodeNumber, bytes, InodeNumber]]
-    ) -> Generator[Step, ResyncStepResult, None]:
-        for first in range(0, len(changes), _BATCH_ROWS):
-            batch = tuple(changes[first : first + _BATCH_ROWS])
+        changes = (change for listing in page.listings for change in _entry_changes(self._state, listing))
+        while batch := tuple(islice(changes, _BATCH_ROWS)):
             yield Transfer(self._region, self._upto, entries=batch)
+        return page.position
 
     def _remove(self) -> Generator[Step, ResyncStepResult, None]:
         """Remove the inodes that no longer exist at the source, starting with the entries of removed directories."""
-        for number in self._removed:
-            names = self._state.store.range(*keys.rows_of(b"D", number))
-            yield from self._log_names([(number, keys.entry_name(key), InodeNumber(0)) for key, _ in names])
+        yield from self._for_removed(self._emptying)
+        yield from self._for_removed(lambda numbers: iter([Transfer(self._region, self._upto, removed=tuple(numbers))]))
+
+    def _for_removed(
+        self, commands: Callable[[list[InodeNumber]], Iterator[Transfer]]
+    ) -> Generator[Step, ResyncStepResult, None]:
         for first in range(0, len(self._removed), _BATCH_ROWS):
-            yield Transfer(self._region, self._upto, removed=tuple(self._removed[first : first + _BATCH_ROWS]))
+            yield from commands(self._removed[first : first + _BATCH_ROWS])
+        position: ResyncPosition = (self._relisted_from, 0)
+        while position[0] < EVERY_INODE:
+            local, until, differing = self._local_inodes(position)
+            page = yield from _request_page(replace(self._query(position, until, self._upto, ()), differing=differing))
+            if gone := _gone(local, page):
+                yield from commands(gone)
+            position = page.position
+
+    def _emptying(self, numbers: list[InodeNumber]) -> Iterator[Transfer]:
+        for number in numbers:
+            start, end = keys.rows_of(b"D", number)
+            while found := [key for key, _ in self._state.store.range(start, end, _BATCH_ROWS)]:
+                start, entries = found[-1] + b"\0", ((number, keys.entry_name(key), InodeNumber(0)) for key in found)
+                yield Transfer(self._region, self._upto, entries=tuple(entries))
+
+
+def _gone(local: Sequence[Inode], page: ResyncPage) -> list[InodeNumber]:
+    """Return the local inodes that a page covers and the source does not have."""
+    present = set(page.present)
+    return [inode.number for inode in local if inode.number < page.position[0] and inode.number not in present]
+
+
+def frontier(state: State, region: RegionId) -> ResyncPosition:
+    """Return the furthest position that interrupted resyncs have reached."""
+    record = region_rows.find_region(state, region)
+    if record is None:
+        return ROOT, 0
+    whole = ((InodeNumber(through + 1), 0) for through, _ in record.copied)
+    return max(((ROOT, 0), *whole, *(part[:2] for part in record.copied_parts)))
 
 
 def _request_page(query: ResyncQuery) -> Generator[Step, ResyncStepResult, ResyncPage]:
@@ -416,7 +467,9 @@ def _entry_changes(state: State, listing: Listing) -> Iterator[tuple[InodeNumber
     """Yield the entries that differ from the source's listing, with inode 0 for those to remove."""
     number, remote = listing.number, dict(listing.names)
     end = min(keys.entries_from(number, listing.end), keys.rows_of(b"D", number)[1])
-    rows = state.store.range(keys.entries_from(number, listing.begin), end)
-    local = {keys.entry_name(key): records.ENTRY.decode(raw).number for key, raw in rows}
-    yield from ((number, name, target) for name, target in remote.items() if local.get(name) != target)
-    yield from ((number, name, InodeNumber(0)) for name in local.keys() - remote.keys())
+    start = keys.entries_from(number, listing.begin)
+    for name, target in remote.items():
+        if (entry := state.find_entry(number, name)) is None or entry.number != target:
+            yield number, name, target
+    names = (keys.entry_name(key) for key, _ in state.store.range(start, end))
+    yield from ((number, name, InodeNumber(0)) for name in names if name not in remote)

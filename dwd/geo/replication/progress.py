@@ -29,6 +29,16 @@ class AntiEntropyResult:
     verdict: ComparisonResult
     paths: tuple[str, ...]  # displayable paths of some differing inodes
     repair_problem: str = ""  # why local versions could not be preserved, which prevented a full resync
+    work_s: float = 0.0  # the time that its slices took, if there were several
+
+
+@attrs.frozen
+class PartialComparison:
+    """The slices of a comparison that are done."""
+
+    following: int = 0  # the first inode number of the next slice
+    verdict: ComparisonResult = attrs.field(factory=ComparisonResult)
+    work_s: float = 0.0
 
 
 @attrs.frozen
@@ -51,6 +61,7 @@ class ReplicationProgress:
     needs_resync: bool = False  # a full resync is needed, although the state does not record that
     awaited: Collection[RegionId] = ()  # its next change depends on changes from these regions
     compared: AntiEntropyResult | None = None  # the latest comparison
+    comparing: PartialComparison | None = None  # the one in progress
     unlike: PrimaryDisagreement | None = None  # found by the latest attempt
     needs_comparison: bool = False  # it was offline or resynced since the last comparison
     is_just_synced: bool = False  # start the next comparison without the usual pause

@@ -6,7 +6,8 @@ side may have data that the other lacks, so nothing is overwritten until an oper
 persistently disagree about which realms a region is the primary of, one full resync is tried, and any remaining
 disagreement is a finding.
 
-The comparison itself changes nothing. If it is interrupted, it records the reason and is scheduled again.
+The comparison itself changes nothing. It proceeds in slices of inode numbers, each with its own read views and followed
+by a pause. If a slice is interrupted, it records the reason and is scheduled again.
 """
 
 import logging
@@ -17,7 +18,7 @@ from typing import Final
 import attrs
 import trio
 
-from dwd.geo.replication.progress import AntiEntropyResult, PrimaryDisagreement, ReplicationProgress
+from dwd.geo.replication.progress import AntiEntropyResult, PartialComparison, PrimaryDisagreement, ReplicationProgress
 from dwd.geo.resync.merkle_diff import READING_S_MAX, call_region, descend
 from dwd.model.errors import DwError, NothingToDo, Overloaded, ProtocolMismatch
 from dwd.model.escaping import shown_name
@@ -31,7 +32,7 @@ from dwd.statemachine.geo.merkle import MerkleDiff
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.region_commands import ScheduleCopy
 from dwd.storage.metadata.metadata import Metadata
-from dwd.storage.metadata.read_views import ReadViews
+from dwd.storage.metadata.read_views import ReadViews, in_thread
 from dwd.system.runtime.background import Attempt, run_periodic
 from dwd.wire.region_messages import (
     AskDigests,
@@ -51,7 +52,8 @@ _REPLY_TIMEOUT_S: Final = 60.0  # for requests that read little
 _ARRIVAL_S_MAX: Final = 60.0  # fail: time for the regions to catch up with each other
 _ARRIVAL_POLL_S: Final = 0.1
 _MISMATCH_GRACE_S: Final = 60.0  # grace period for disagreement about primaries, as during a promotion
-_BACKOFF_FACTOR: Final = 9  # pause for this multiple of a comparison's duration, in case the link flaps
+_BACKOFF_FACTOR: Final = 9  # pause for this multiple of a slice's duration
+_INTERVAL_FACTOR: Final = 200  # the interval is at least this multiple of a comparison's work
 
 
 class _PrimaryMismatch(NothingToDo):
@@ -134,7 +136,8 @@ class AntiEntropy:
             is_backing_off = began < backoff_until.get(region, began) and not progress.is_just_synced
             if is_backing_off or not self._is_due(region, progress):
                 continue
-            progress.is_just_synced = False
+            if progress.is_just_synced:
+                progress.is_just_synced, progress.comparing = False, None
             with Attempt("geo-compare", subject=f"region {region}") as attempt:
                 await self._compare(region, progress)
             if attempt.failure is not None:
@@ -153,7 +156,9 @@ class AntiEntropy:
             or record.witness
         ):
             return False
-        return last is None or progress.needs_comparison or trio.current_time() - last.when >= _INTERVAL_S
+        if last is None or progress.needs_comparison:
+            return True
+        return trio.current_time() - last.when >= max(_INTERVAL_S, _INTERVAL_FACTOR * last.work_s)
 
     async def _compare(self, region: RegionId, progress: ReplicationProgress) -> None:
         if progress.lacking[0] > merkle.FOUND_MAX:
@@ -161,6 +166,7 @@ class AntiEntropy:
         try:
             await self._compare_trees(region, progress)
         except _PrimaryMismatch as mismatch:
+            progress.comparing = None
             if not await self._repair_realms(region, progress, mismatch.realms):
                 raise
         else:
@@ -190,6 +196,7 @@ class AntiEntropy:
 
     async def _compare_trees(self, region: RegionId, progress: ReplicationProgress) -> None:
         if not comparison.realms_of(self.metadata.state, region):  # it may have become a primary unnoticed
+            progress.comparing = None
             remote = await call_region(self.calls, region, AskLeaves((), ()), Leaves, _REPLY_TIMEOUT_S)
             _check_same_realms(comparison.replication_position(self.metadata.state, region), remote.sample.moment)
             progress.compared, progress.needs_comparison = (
@@ -197,10 +204,21 @@ class AntiEntropy:
                 False,
             )
             return
-        diff, began = await self._diff(region)
+        done, started_at = progress.comparing or PartialComparison(), trio.current_time()
+        diff, began, following = await self._diff(region, done.following)
+        work_s = done.work_s + trio.current_time() - started_at
         verdict = await self._verify_differences(region, diff, began) if diff.found else ComparisonResult()
         if diff.is_cut and not verdict.differing:
             raise Overloaded(f"more than {merkle.FOUND_MAX} files and directories changed during the comparison")
+        verdict = done.verdict.joined(verdict)
+        if following in merkle.ALL_NUMBERS and not diff.is_cut and len(verdict.differing) < merkle.FOUND_MAX:
+            progress.comparing, progress.uncompared = PartialComparison(following, verdict, work_s), ""
+        else:
+            await self._conclude(region, progress, verdict, work_s if done.following else 0.0)
+
+    async def _conclude(
+        self, region: RegionId, progress: ReplicationProgress, verdict: ComparisonResult, work_s: float
+    ) -> None:
         paths = await self._paths(region, sorted(verdict.differing)[: comparison.NAMED_MAX])
         tried = progress.compared.verdict if progress.compared else ComparisonResult()
         # do not repeat a failed repair: each attempt stalls replication
@@ -208,8 +226,8 @@ class AntiEntropy:
         unrepaired = await self._prepare(region, verdict) if is_new else ""
         if unrepaired:
             verdict = attrs.evolve(verdict, repairable=tried.repairable)  # no repair was attempted
-        progress.compared, progress.uncompared = AntiEntropyResult(trio.current_time(), verdict, paths, unrepaired), ""
-        progress.needs_comparison = False
+        progress.compared = AntiEntropyResult(trio.current_time(), verdict, paths, unrepaired, work_s)
+        progress.comparing, progress.uncompared, progress.needs_comparison = None, "", False
         level, counts = logging.WARNING if paths else logging.INFO, (len(verdict.differing), verdict.left_out)
         _log.log(level, "compared with region %d: %d inodes differ, %d changed meanwhile", region, *counts)
         if is_new and not unrepaired:
@@ -229,8 +247,10 @@ class AntiEntropy:
             return str(failure)
         return ""
 
-    async def _diff(self, region: RegionId) -> tuple[MerkleDiff, tuple[ReplicationPosition, ReplicationPosition]]:
-        """Diff a local and a remote snapshot, and return the differences and both snapshots' positions."""
+    async def _diff(
+        self, region: RegionId, first: int
+    ) -> tuple[MerkleDiff, tuple[ReplicationPosition, ReplicationPosition], int]:
+        """Diff a slice of two snapshots. Return the differences, the snapshots' positions and the slice's end."""
         comparison.replication_position(self.metadata.state, region)  # fail before opening a snapshot
         async with self.snapshots.held() as state:
             ours = comparison.replication_position(state, region)
@@ -239,10 +259,11 @@ class AntiEntropy:
                 versions = f"it uses digest version {started.version}, but this region uses version {merkle.VERSION}"
                 raise ProtocolMismatch(f"{versions}: upgrade the older region")
             _check_same_realms(ours, started.moment)
-            diff = await descend(self.calls, region, state, AskSubtrees(started.comparison, ()), started.lasts)
+            numbers = await in_thread(partial(merkle.next_slice, state, first))
+            diff = await descend(self.calls, region, state, AskSubtrees(started.comparison, ()), started.lasts, numbers)
         with Attempt("geo-compare-end", subject=f"region {region}"):  # otherwise its snapshot times out
             await call_region(self.calls, region, AskSubtrees(started.comparison, ()), Subtrees, _REPLY_TIMEOUT_S)
-        return diff, (ours, started.moment)
+        return diff, (ours, started.moment), numbers.stop
 
     async def _verify_differences(
         self, region: RegionId, diff: MerkleDiff, began: tuple[ReplicationPosition, ReplicationPosition]

@@ -5,9 +5,8 @@ until the last part is logged, the local copy is partially resynced, and the sta
 `dwd.geo.core.resync_target` plans the steps. Its commands are logged in order while the data for later ones is being
 fetched.
 
-An interrupted resync starts again but skips the files that were completely copied. A partly copied file is sent again,
-so data fetches wait out a link failure for some time. A comparison follows each resync
-(`dwd.geo.resync.anti_entropy`).
+An interrupted resync starts again but skips what was copied. A long one interrupts itself, so that the source can
+release its read view (`dwd.geo.core.view_lifetime`). A comparison follows each resync (`dwd.geo.resync.anti_entropy`).
 """
 
 import logging
@@ -30,13 +29,16 @@ from dwd.geo.core.resync_target import (
     ResyncStepResult,
     Step,
     catch_up,
+    frontier,
     opening,
 )
+from dwd.geo.core.view_lifetime import ViewLifetime
 from dwd.geo.replication.feed_client import FeedClient, FetchedSegment, SourceRegion
 from dwd.geo.resync.divergent_export import DivergentExporter
 from dwd.geo.resync.merkle_diff import call_region
+from dwd.model.cluster_version import RESUMED_FILES
 from dwd.model.errors import BadRequest, DwError, NothingToDo, Overloaded, RegionRefused, Unreachable
-from dwd.model.ids import InodeNumber, LogIndex, SegmentId
+from dwd.model.ids import ROOT, InodeNumber, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.statemachine.cluster.version import WITH_CUTS, WITH_DEFERRED_COPIES, all_apply_as, all_nodes_are
@@ -113,7 +115,9 @@ class ResyncClient:
         region = self._source.region
         try:
             with Attempt("geo-resync", subject=f"region {region}", logs=False) as attempt:
-                await self._sync()
+                while not await self._sync():
+                    _log.info("full resync from region %d continues with its current state", region)
+                    self._load = ResyncProgress(0)
             if attempt.failure is not None:
                 await self._handle_abort(attempt.failure)
             else:
@@ -134,8 +138,10 @@ class ResyncClient:
         self._progress.backoff_s = min(max(2 * self._progress.backoff_s, _RETRY_S), longest_s)
         await trio.sleep(self._progress.backoff_s)
 
-    async def _sync(self) -> None:
+    async def _sync(self) -> bool:
+        """Copy from one read view of the source, and return whether the resync is complete."""
         await self._wait_for_other_copies()
+        lifetime = ViewLifetime(trio.current_time(), frontier(self._metadata.state, self._source.region))
         copied = merge.copied_from(self._metadata.state)
         wants_cut = self._source.region in copied and all_nodes_are(self._metadata.state, WITH_CUTS)
         if wants_cut and not all_apply_as(self._metadata.state, WITH_CUTS):
@@ -158,8 +164,10 @@ class ResyncClient:
         self._progress.needs_resync = False
         if merge.copied_from(self._metadata.state) != copied:
             raise Overloaded(AS_A_COPY)
-        await self._exporter.keep(self._source.region)
-        await self._perform(steps, started)
+        self._exported.update(await self._exporter.keep(self._source.region))
+        # Another stable cut may not be available soon, and only this attempt knows what a repair must fetch.
+        keeps_view = bool(copied) or self._is_repair or self._metadata.state.version < RESUMED_FILES
+        return await self._perform(steps, started, None if keeps_view else lifetime)
 
     async def _wait_for_other_copies(self) -> None:
         """Wait while a copy from another region is pending.
@@ -241,24 +249,29 @@ class ResyncClient:
         if self._cursor < upto and not merge.blocking_primaries(self._metadata.state):
             await FeedClient(self._source).run(upto)
 
-    async def _perform(self, steps: Generator[Step, ResyncStepResult, None], started: SyncBegun) -> None:
+    async def _perform(
+        self, steps: Generator[Step, ResyncStepResult, None], started: SyncBegun, lifetime: ViewLifetime | None
+    ) -> bool:
         result: ResyncStepResult = None
+        is_complete = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_progress_reports, started.begun.upto)
             while True:
                 try:
                     step = steps.send(result)
                 except StopIteration:
-                    await self._drain_queue(0)
-                    nursery.cancel_scope.cancel()
-                    return
+                    is_complete = True
+                    break
                 result = None
                 match step:
                     case ResyncQuery():
                         await self._drain_queue(0)  # the next request depends on them
                         result = await self._request_page(started, step)
                     case Fetch():
-                        result = self._start_fetch(step, started.begun.moment, nursery)
+                        reached = frontier(self._metadata.state, self._source.region)
+                        if lifetime is not None and lifetime.is_over(reached, trio.current_time()):
+                            break
+                        result = self._start_fetch(step, started, nursery)
                     case Merge():
                         await self._merge(step.upto)
                     case Transfer():
@@ -266,6 +279,9 @@ class ResyncClient:
                         await self._drain_queue(_IN_FLIGHT_MAX)
                     case _:
                         assert_never(step)
+            await self._drain_queue(0)
+            nursery.cancel_scope.cancel()
+        return is_complete
 
     async def _request_page(self, started: SyncBegun, query: ResyncQuery) -> ResyncPage:
         """Request the next page. The first reply also carries the size estimate."""
@@ -300,7 +316,7 @@ class ResyncClient:
     async def _request(self, request: RegionRequest, expected: type[_ReplyT]) -> _ReplyT:
         return await call_region(self._source.calls, self._source.region, request, expected, _REPLY_TIMEOUT_S)
 
-    def _start_fetch(self, step: Fetch, moment: LogIndex, nursery: trio.Nursery) -> StoreData:
+    def _start_fetch(self, step: Fetch, started: SyncBegun, nursery: trio.Nursery) -> StoreData:
         """Start fetching the data, and return a command that references a placeholder segment."""
         files: list[FileData] = []
         length = 0
@@ -310,11 +326,13 @@ class ResyncClient:
         self._load.requested_bytes += length
         pending = _PendingFetch(self._metadata.new_segment_id())
         self._pending_fetches[pending.promised] = pending
-        nursery.start_soon(self._fetch, pending, FetchFiles(tuple(files), length, moment=moment))
+        nursery.start_soon(
+            self._fetch, pending, FetchFiles(tuple(files), length, moment=started.begun.moment), started.sync
+        )
         placeholder = Segment(LogIndex(0), pending.promised, _PLACEHOLDER_PROTECTION, length, length, (), b"")
         return StoreData(placeholder, tuple(files))
 
-    async def _fetch(self, pending: _PendingFetch, request: FetchFiles) -> None:
+    async def _fetch(self, pending: _PendingFetch, request: FetchFiles, sync: int) -> None:
         try:
             stored = await self._retry_while_unreachable(partial(self._source.store, request.length, None, request))
         except DwError as failure:
@@ -323,7 +341,15 @@ class ResyncClient:
             raise
         self._unreferenced[stored.segment.id], pending.stored = stored.segment, stored
         self._load.received_bytes += request.length
+        if stored.lacking:
+            await self._check_view(sync)
         pending.arrived.set()
+
+    async def _check_view(self, sync: int) -> None:
+        """Raise NothingToDo if the source has lost its view, without which it reports changed data as missing."""
+        me = self._metadata.state.volume.region
+        nothing = ResyncQuery(me, (), (), names=True, position=(ROOT, 0), until=ROOT, basis=())
+        await self._request(AskSync(sync, nothing), SyncAnswer)
 
     async def _retry_while_unreachable(self, fetch: Callable[[], Awaitable[_T]]) -> _T:
         """Retry `fetch` while the source is unreachable. Raises the error of the last attempt."""
@@ -354,6 +380,7 @@ class ResyncClient:
         """Log the queued commands, except for the last `keep_last`."""
         while len(self._queue) > keep_last:
             await self._log(self._queue.popleft())
+            await trio.lowlevel.checkpoint()  # a single node applies a command without yielding
 
     async def _log(self, step: Transfer) -> None:
         if self._is_repair:

@@ -78,11 +78,16 @@ class DivergentExporter:
     files: ExportStore
     audit: Callable[[str, str], Awaitable[None]]  # records a sealed file's path and its export
 
-    async def keep(self, region: RegionId) -> None:
-        """Export the divergent changes in all realms of a primary region. Raises StoreFailed or SegmentLost."""
+    async def keep(self, region: RegionId) -> set[InodeNumber]:
+        """Export the divergent changes in all realms of a primary region, and return the files that this call wrote.
+
+        Raises StoreFailed or SegmentLost.
+        """
+        exported: set[InodeNumber] = set()
         for realm in list(region_rows.realms(self.state).values()):
             if realm.primary == region and realm.diverged_after is not None:
-                await self._export_realm(realm)
+                exported |= await self._export_realm(realm)
+        return exported
 
     async def keep_differing(self, region: RegionId, numbers: Collection[InodeNumber]) -> None:
         """Export files that differ from the primary before they are overwritten.
@@ -104,15 +109,16 @@ class DivergentExporter:
         if found and not await trio.to_thread.run_sync(self.files.has, name):
             await self._write_export(name, found, region)
 
-    async def _export_realm(self, realm: RealmRecord) -> None:
+    async def _export_realm(self, realm: RealmRecord) -> set[InodeNumber]:
         name = f"realm-{realm.id}-epoch-{realm.epoch}-region-{realm.primary}"  # two regions may claim the same epoch
         if await trio.to_thread.run_sync(self.files.has, name):
-            return
+            return set()
         found, notes = await self.snapshots.request(
             lambda state, _: (_divergent_files(state, realm.id), _notes(state, realm.id))
         )
         if found or notes:
             await self._write_export(name, found, realm.primary, notes)
+        return {inode.number for _, inode in found}
 
     async def _write_export(
         self, name: str, found: Sequence[tuple[bytes, Inode]], primary: RegionId, notes: str = ""

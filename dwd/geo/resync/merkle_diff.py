@@ -44,15 +44,20 @@ async def call_region(
 
 
 async def descend(
-    calls: RegionCalls, region: RegionId, state: State, template: AskSubtrees, lasts: Sequence[InodeNumber]
+    calls: RegionCalls,
+    region: RegionId,
+    state: State,
+    template: AskSubtrees,
+    lasts: Sequence[InodeNumber],
+    numbers: range = merkle.ALL_NUMBERS,
 ) -> MerkleDiff:
-    """Run a complete Merkle tree diff of a region's realms.
+    """Run a Merkle tree diff of the inodes of a region's realms that have these numbers.
 
     `state` is a local snapshot, and `lasts` describes the remote one. `template` is the template for each request,
     whose spans are filled in.
     """
     tree = MerkleTree(state, comparison.realms_of(state, region, single_primary=template.single_primary))
-    diff = MerkleDiff((*merkle.lasts(state), *lasts))
+    diff = MerkleDiff((*merkle.lasts(state), *lasts), numbers)
     while spans := diff.question:
         diff.take(*await _compute_subtrees(calls, region, tree, replace(template, spans=spans)))
     return diff

@@ -56,6 +56,26 @@ class ComparisonResult:
     left_out: int = 0  # number of inodes that changed during the comparison
     at_stake: frozenset[InodeNumber] = frozenset()  # repairable inodes that would be removed or get other data
     merged: frozenset[InodeNumber] = frozenset()  # differing inodes that only an active-active copy can repair
+    # what a repair must request even if only another slice of the comparison finds something to repair
+    candidates: SuspectInodes = attrs.field(factory=SuspectInodes, eq=False)
+
+    def joined(self, other: "ComparisonResult") -> "ComparisonResult":
+        """Return the result of two slices of a comparison."""
+        ours, theirs, repairable = self.candidates, other.candidates, self.repairable | other.repairable
+        differing, rows = self.differing | other.differing, ours.rows | theirs.rows
+        is_partial = ours.is_partial or theirs.is_partial or max(len(differing), len(rows)) >= merkle.FOUND_MAX
+        candidates = SuspectInodes(
+            rows if len(rows) <= merkle.FOUND_MAX else repairable, ours.content | theirs.content, is_partial
+        )
+        return ComparisonResult(
+            differing,
+            repairable,
+            candidates if repairable else SuspectInodes(),
+            self.left_out + other.left_out,
+            self.at_stake | other.at_stake,
+            self.merged | other.merged,
+            candidates,
+        )
 
 
 def replication_position(state: State, primary: RegionId) -> ReplicationPosition:
@@ -158,7 +178,13 @@ def classify_differences(
     )
     merged = frozenset(inode for inode in differing if _is_merged(state, (after.get(inode), remote.get(inode))))
     return ComparisonResult(
-        differing, repairable, suspects if repairable else SuspectInodes(), len(found) - len(differing), at_risk, merged
+        differing,
+        repairable,
+        suspects if repairable else SuspectInodes(),
+        len(found) - len(differing),
+        at_risk,
+        merged,
+        suspects,
     )
 
 

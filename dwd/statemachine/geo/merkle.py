@@ -16,7 +16,7 @@ from blake3 import blake3
 from dwd.model.errors import BadRequest
 from dwd.model.ids import InodeNumber, LogIndex, inode_bucket, inode_number
 from dwd.model.inode import Inode
-from dwd.model.limits import FILE_BYTES_MAX
+from dwd.model.limits import FILE_BYTES_MAX, SEGMENT_BYTES_MAX
 from dwd.model.region import RealmId
 from dwd.statemachine.geo import constraints
 from dwd.statemachine.schema import keys, records, region_rows
@@ -27,6 +27,8 @@ FAN_OUT: Final = 16
 SPANS_MAX: Final = 256  # per request; refuse
 FOUND_MAX: Final = 16384  # a diff stops after this many inodes; the next one finds more
 NOTHING: Final = b""  # the digest of a span without inodes
+ALL_NUMBERS: Final = range(1 << 64)
+_SLICE_ROWS: Final = 1 << 18  # compared in one pair of read views: a few seconds
 _HEIGHT_MAX: Final = 12  # covers all inode numbers of a region
 _CACHED_MAX: Final = 1024  # cached subtrees per height; smaller ones are rebuilt from their rows
 _DIGEST_BYTES: Final = 16
@@ -112,6 +114,28 @@ def lasts(state: State) -> tuple[InodeNumber, ...]:
     return tuple(found)
 
 
+def next_slice(state: State, first: int, progress: ProgressCallback) -> range:
+    """Return the inode numbers from `first` on whose leaves take about a fixed number of rows to compute."""
+    rows = 0
+    for count, (_, raw) in enumerate(state.store.range(keys.inode(InodeNumber(first)), keys.table(b"I")[1])):
+        if count % _PROGRESS_INODES == 0:
+            progress(count)
+        inode = records.INODE.decode(raw)
+        rows += 1 + (inode.size if inode.is_directory else -(-inode.allocated // SEGMENT_BYTES_MAX))
+        if rows >= _SLICE_ROWS:
+            return range(first, inode.number - inode.number % FAN_OUT + FAN_OUT)
+    return range(first, ALL_NUMBERS.stop)
+
+
+def _spans_within(span: InodeRange, numbers: range) -> Iterator[InodeRange]:
+    first, end = span[0], span[0] + _width(span[1])
+    if numbers.start <= first and end <= numbers.stop:
+        yield span
+    elif numbers.start < end and first < numbers.stop:
+        for slot in range(FAN_OUT):
+            yield from _spans_within(_child(span, slot), numbers)
+
+
 def _range_start(number: InodeNumber) -> InodeNumber:
     """Return the start of the number range of the region that created this inode."""
     return inode_number(inode_bucket(number), 0)
@@ -177,10 +201,11 @@ class MerkleDiff:
     `question` stays the same until its replies are passed to take().
     """
 
-    def __init__(self, highest: Iterable[InodeNumber]) -> None:
-        """Start a diff. `highest` holds the lasts() of both regions."""
+    def __init__(self, highest: Iterable[InodeNumber], numbers: range = ALL_NUMBERS) -> None:
+        """Start a diff of all inodes or of a next_slice(). `highest` holds the lasts() of both regions."""
         tops = {_range_start(number): number for number in sorted(highest)}
-        self._waiting: list[InodeRange] = [(first, _height(last - first)) for first, last in tops.items()]
+        roots = ((first, _height(last - first)) for first, last in tops.items())
+        self._waiting = [span for root in roots for span in _spans_within(root, numbers)]
         self._tops = frozenset(self._waiting)  # every other span is requested because it differs
         self.found: dict[InodeNumber, tuple[bytes, bytes]] = {}  # (local digest, remote digest)
         self.is_cut = False  # the diff stopped early, so more inodes may differ

@@ -149,7 +149,9 @@ def _recorded(state: State, op: PutRegion, *, torn: bool, known: RegionRecord | 
         known.marks,
         known.limits,
     )
-    return RegionRecord(state.index, op.id, *fields, *progress, known.merging, known.passed, known.merged)
+    return RegionRecord(
+        state.index, op.id, *fields, *progress, known.merging, known.passed, known.merged, known.copied_parts
+    )
 
 
 def limit_region(state: State, op: LimitRegion) -> Done:

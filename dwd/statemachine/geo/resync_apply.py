@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dwd.model.cluster_version import RESUMED_FILES
 from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import EVERY_INODE, InodeNumber, LogIndex
 from dwd.model.inode import Inode
@@ -24,7 +25,7 @@ from dwd.statemachine.geo import constraints, history_reset, merge, primary_chan
 from dwd.statemachine.namespace import files, policies, quotas
 from dwd.statemachine.namespace.tree import check_kind
 from dwd.statemachine.schema import keys, merge_rows, region_rows, unnamed_rows
-from dwd.statemachine.schema.commands import Transfer
+from dwd.statemachine.schema.commands import Transfer, TransferPart
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.records import RegionRecord
 from dwd.statemachine.schema.region_commands import PromotePartialResync
@@ -102,6 +103,8 @@ def _has_removed_region_changes(state: State, op: Transfer) -> bool:
 
 def _check(state: State, op: Transfer) -> None:
     """Validate the entire command before any row is written."""
+    if isinstance(op, TransferPart) and state.version < RESUMED_FILES:
+        raise NamespaceRefusal(errno.EOPNOTSUPP)
     segment = None if op.data is None else op.data.segment
     check_epoch(state, segment)
     if segment is not None and state.names_segment(segment.id):
@@ -241,7 +244,9 @@ def _record_progress(state: State, op: Transfer) -> None:
     if op.through != EVERY_INODE:
         if op.through:
             copied = _combine_progress(origin, op.through, op.upto)
-            region_rows.put_region(state, replace(origin, changed=state.index, copied=copied))
+            region_rows.put_region(
+                state, replace(origin, changed=state.index, copied=copied, copied_parts=_copied_parts(origin, op))
+            )
         return
     marks, begins_again = ((op.upto, state.index),), op.region in merge.copied_from(state)
     if begins_again and op.cut is not None:
@@ -262,6 +267,14 @@ def _record_progress(state: State, op: Transfer) -> None:
                 state,
                 replace(realm, changed=state.index, reached=op.upto, diverged_after=None, diverged_as_primary=False),
             )
+
+
+def _copied_parts(origin: RegionRecord, op: Transfer) -> tuple[tuple[InodeNumber, int, LogIndex], ...]:
+    """Return the furthest progress within each unfinished file."""
+    parts = [part for part in origin.copied_parts if part[0] > op.through]
+    if isinstance(op, TransferPart):
+        parts.append((InodeNumber(op.through + 1), op.offset, op.upto))
+    return tuple({part[0]: part for part in sorted(parts)}.values())[-_COPIED_MAX:]
 
 
 def _combine_progress(

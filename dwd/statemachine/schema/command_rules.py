@@ -198,5 +198,6 @@ RULES: Final = checked_rules([
         region_commands.RestoreShadowed, region_commands.Promise, region_commands.CastVote, region_commands.EndVoting,
         region_commands.YieldPrimary, region_commands.Confirm, region_commands.PruneStableChanges,
         region_commands.MergeByName, region_commands.DissolveRegionGroup, region_commands.PurgeRegionRows,
+        commands.TransferPart,
     ),
 ])  # fmt: skip

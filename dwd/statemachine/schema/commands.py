@@ -638,7 +638,13 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag=36):
     constraints: tuple[PutConstraints, ...] = ()  # each for one of `inodes`
 
 
-GeoOperation: TypeAlias = Replicate | Transfer | PutConstraints | RegionControlOperation
+class TransferPart(Transfer, frozen=True, array_like=True, tag=192):
+    """A Transfer that also records the progress within a file. Requires cluster version RESUMED_FILES."""
+
+    offset: int = 0  # the data of inode `through` + 1 before this offset is now as of `upto`
+
+
+GeoOperation: TypeAlias = Replicate | Transfer | TransferPart | PutConstraints | RegionControlOperation
 Operation: TypeAlias = (
     MakeNode
     | Link

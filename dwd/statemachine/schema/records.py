@@ -417,6 +417,8 @@ class RegionRecord(msgspec.Struct, frozen=True, array_like=True):
     merging: bool = False
     passed: tuple[RealmId, ...] = ()  # realms that it claimed as primary while they did not exist here
     merged: tuple[tuple[RealmId, LogIndex], ...] = ()  # per-realm positions that override the cursor
+    # (file, offset, index): its data before the offset is as of that index; emptied together with `copied`
+    copied_parts: tuple[tuple[InodeNumber, int, LogIndex], ...] = ()
 
     @property
     def is_present(self) -> bool:
@@ -593,6 +595,15 @@ class _TrashUsageFormat(Format[TrashUsageRecord]):
         return _encode(usage if usage.saved else astuple(usage)[:-1])
 
 
+class _RegionFormat(Format[RegionRecord]):
+    """Table R. `copied_parts` is omitted if it is empty, which gives the rows of earlier versions."""
+
+    @staticmethod
+    def encode(region: RegionRecord) -> bytes:
+        """Encode a region."""
+        return _encode(region if region.copied_parts else astuple(region)[:-1])
+
+
 class _SnapshotFormat(Format[SnapshotRecord]):
     """Table z. The barrier is omitted if it is 0, which gives the rows of earlier versions."""
 
@@ -662,7 +673,7 @@ BRICK = Format(BrickRecord)
 CONVERSION = Format(ConversionRecord)
 ARRIVAL = Format(PendingConversionRecord)
 SCRUB = Format(ScrubRecord)
-REGION = Format(RegionRecord)
+REGION = _RegionFormat(RegionRecord)
 REALM = Format(RealmRecord)
 NAME = Format(NameRecord)
 MERGED = Format(MergedRecord)

@@ -68,6 +68,8 @@ def has_remote_copy(state: State) -> bool:
 
 def put_region(state: State, record: RegionRecord) -> None:
     """Store a region record. Open iterators continue over the previous records."""
+    if record.copied_parts and not any(through for through, _ in record.copied):
+        record = replace(record, copied_parts=())
     state.known_regions = dict(sorted((_known(state) | {record.id: record}).items()))
     state.put(keys.region(record.id), records.REGION.encode(record))
 

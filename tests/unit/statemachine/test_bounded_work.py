@@ -168,6 +168,7 @@ def _regions(size):
         first.do(PruneStableChanges(), 2)
         row = replace(second.state.inode(shrunk), size=0)
         second.do(c.Transfer(first.number, first.index, inodes=(row,), holes=((punched, 0, size),)), 3)
+        second.do(c.TransferPart(first.number, first.index, ROOT, offset=1), 3)
 
 
 def _measure(size):

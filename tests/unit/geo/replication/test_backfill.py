@@ -181,11 +181,11 @@ async def test_a_new_primary_keeps_data_missing_and_reports_it_as_missing(
     assert [await path.read_bytes() for path in await trio.Path(tmp_path).glob("*/*/(incomplete)/f")] == [b"\x001\0\0"]
 
 
-@pytest.mark.parametrize("is_disk_full", [False, True])
+@pytest.mark.parametrize(("is_disk_full", "size"), [(False, None), (True, None), (False, 4)])
 async def test_the_only_copy_of_data_is_exported_before_it_is_marked_missing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, *, is_disk_full: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, size: int | None, *, is_disk_full: bool
 ) -> None:
-    """The old primary has changed only the mode since, so the file's data is not divergent.
+    """The old primary has changed the mode since. The file's data is divergent only if it also set the size.
 
     The file is exported once, however many segments it has.
     """
@@ -197,7 +197,7 @@ async def test_the_only_copy_of_data_is_exported_before_it_is_marked_missing(
     after = cursor(new.site, old.site)
     entries = tuple(map(passed, (await old.feed_source.feed(new.site.region, AskFeed(after, 0))).entries))
     new.site.do(Replicate(old.site.region, after, entries, entries[-1].index))
-    old.site.do(SetAttributes(pair.file, mode=0o600))
+    old.site.do(SetAttributes(pair.file, mode=0o600, size=size))
     promote(new.site)
     ship(new.site, old.site)
     pair.primary, pair.secondary = new, old

@@ -317,3 +317,28 @@ async def test_failing_diffs_do_not_block_a_resync(autojump_clock: MockClock) ->
     assert (secondary.view(), pair.progress.problem) == (primary.view(), "")
     await pair.sync(primary, secondary)
     assert pair.progress.problem == "the wire is cut"
+
+
+async def test_a_large_volume_is_compared_in_slices_that_survive_an_outage(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr(merkle, "_SLICE_ROWS", 20)
+    primary, secondary, _ = divergence.synced_pair()
+    files = [primary.make(b"more %d" % index).number for index in range(120)]
+    ship(primary, secondary)
+    for number in files[::9]:
+        divergence.change_owner(secondary, number)
+    pair = Pair(primary.state, secondary.state)
+
+    def fail_for_a_while(_: RegionRequest) -> None:
+        if 25 < trio.current_time() < 60:
+            raise Unreachable("the link is down")
+
+    pair.before = fail_for_a_while
+    await pair.run(55)
+    assert (pair.progress.compared, pair.progress.uncompared) == (None, "the link is down")
+    await pair.run(600)
+    assert (pair.compared.verdict.differing, pair.repaired) == (set(files[::9]), 1)
+    spans = [span for request in pair.asked if isinstance(request, AskSubtrees) for span in request.spans]
+    assert spans.count((0, 1)) == 1
+    assert sum(isinstance(request, BeginComparing) for request in pair.asked) > 4
+    await pair.sync(primary, secondary)
+    assert secondary.view() == primary.view()

@@ -53,7 +53,7 @@ CLASSES = {
     "needs regions, which exclude retention": """Replicate Transfer CreateRegionGroup JoinRegionGroup PutRegion
         LimitRegion PutRealm PromotePartialResync Acked AwaitSync ScheduleCopy DeferCopy SpendToken RestoreShadowed
         Promise CastVote EndVoting YieldPrimary Confirm PruneStableChanges MergeByName MarkConflictResolved
-        DissolveRegionGroup""",
+        DissolveRegionGroup TransferPart""",
     "carries seals to another group, or checks or sets their pins": """PlanMove BeginImport ImportRows
         DrainPartition FreezePartition ActivatePartition CancelImport CancelExport ReleasePartition PublishMove
         PurgePartition RemovePartitionRoot RemovePartitionStub PinStubs UnpinStubs""",

@@ -51,6 +51,7 @@ from dwd.statemachine.schema.commands import (
     StoreData,
     TakeNumbers,
     Transfer,
+    TransferPart,
     Unlink,
     UseToken,
     decode_command,
@@ -214,6 +215,7 @@ def test_commands_have_not_changed() -> None:
         *(DissolveRegionGroup, PurgeRegionRows),  # tests/unit/statemachine/geo/test_dissolution.py
         *(MakeUnmetered, ReplaceOnCredit),  # tests/unit/statemachine/namespace/test_quotas.py
         *(ReapTombstones, ReviewSavedRows),  # tests/unit/statemachine/namespace/test_tombstones.py
+        TransferPart,  # tests/unit/geo/core/test_resync_resumption.py
         MarkJournal,  # tests/unit/dwfs/engine/test_journal_file.py
         RecountTrash,  # tests/unit/statemachine/namespace/test_trash.py
         *get_args(PartitionOperation),  # tests/partitions/test_formats.py
