@@ -6,6 +6,7 @@ length of all rows of a file and its allocated bytes, which are an upper bound w
 """
 
 import errno
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dwd.model.cluster_version import BOUNDED_COMMANDS
@@ -13,13 +14,26 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.files import ExtentEdit
-from dwd.statemachine.schema import keys
+from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import ReapTombstones
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 
 _REAPED_ROWS: Final = 512  # per command; changing this requires a new cluster version
+
+
+def live_rows(
+    extents: Iterable[tuple[bytes, bytes]], tombstones: Iterable[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield one file's live rows of table E, given its rows of tables E and 5, for a reader without a `State`."""
+    remaining = (records.TOMBSTONE.decode(raw) for _, raw in tombstones)
+    tombstone = next(remaining, None)
+    for key, raw in extents:
+        while tombstone is not None and tombstone.end <= keys.extent_offset(key):
+            tombstone = next(remaining, None)
+        if tombstone is None or keys.extent_offset(key) < tombstone.start:
+            yield key, raw
 
 
 def files_from(state: State, first: InodeNumber, limit: int) -> list[InodeNumber]:

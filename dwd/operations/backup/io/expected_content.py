@@ -38,6 +38,7 @@ CREATE INDEX by_number ON entries (number);
 CREATE TABLE xattrs (number BLOB, name BLOB, digest BLOB);
 CREATE TABLE extents (number BLOB, offset INTEGER, length INTEGER, segment BLOB, at INTEGER, digest BLOB);
 CREATE INDEX by_segment ON extents (segment);
+CREATE TABLE tombstones (number BLOB, stop INTEGER, start INTEGER, PRIMARY KEY (number, stop)) WITHOUT ROWID;
 CREATE TABLE segments (id BLOB, record BLOB);
 """
 
@@ -83,7 +84,7 @@ class ExpectedContent:
     def load(self, repository: Repository, manifest: Manifest, show: ShowProgress) -> None:
         """Read and verify the whole backup. Raises CorruptStore, and the errors of the target."""
         self.segment_bytes = 0
-        for table in ("inodes", "entries", "xattrs", "extents", "segments"):
+        for table in ("inodes", "entries", "xattrs", "extents", "tombstones", "segments"):
             self._run(f"DELETE FROM {table}")  # noqa: S608 - constant names
         segments, decoder = 0, unlock_backup(repository, manifest, self._sources)
         for done, (entry, content) in enumerate(in_parallel(_reads(repository, manifest))):
@@ -99,10 +100,19 @@ class ExpectedContent:
                 raise CorruptStore(f"backup {manifest.id} has a row that cannot be decoded: {error}") from error
         repository.target.finish()
 
+    def _attributes(self, inode: Inode) -> bytes:
+        """Return the digest of an inode, without an allocation that the restored volume may yet correct."""
+        is_estimate = self._run("SELECT 1 FROM tombstones WHERE number = ?", (_key(inode.number),)).fetchone()
+        return _attributes(msgspec.structs.replace(inode, allocated=0) if is_estimate else inode)
+
+    def _is_dead(self, number: bytes, offset: int) -> bool:
+        query = "SELECT start FROM tombstones WHERE number = ? AND stop > ? ORDER BY stop LIMIT 1"
+        return any(start <= offset for (start,) in self._run(query, (number, offset)))
+
     def _add_row(self, key: bytes, value: bytes) -> None:
         table, number = key[:1], key[1:9]
         if table == b"I" and (inode := records.INODE.decode(value)).links:  # without links, it is awaiting deletion
-            row = (number, _attributes(inode), inode.is_directory)
+            row = (number, self._attributes(inode), inode.is_directory)
             self._run("INSERT OR REPLACE INTO inodes VALUES (?, ?, ?)", row)  # a partition follows its stub
         elif table == b"D":
             entry = (number, keys.entry_name(key), _key(records.ENTRY.decode(value).number))
@@ -110,7 +120,10 @@ class ExpectedContent:
         elif table == b"X":
             xattr = (number, keys.xattr_name(key), _digest(records.XATTR.decode(value).value))
             self._run("INSERT INTO xattrs VALUES (?, ?, ?)", xattr)
-        elif table == b"E":
+        elif table == b"5":  # it precedes tables E and I
+            tombstone = records.TOMBSTONE.decode(value)
+            self._run("INSERT INTO tombstones VALUES (?, ?, ?)", (number, tombstone.end, tombstone.start))
+        elif table == b"E" and not self._is_dead(number, keys.extent_offset(key)):
             record = records.EXTENT.decode(value)
             extent = (
                 number,
@@ -173,7 +186,7 @@ class ExpectedContent:
 
     def _compare_attributes(self, result: Comparison, number: InodeNumber, inode: Inode | None) -> None:
         expected = self._run("SELECT digest FROM inodes WHERE number = ?", (_key(number),)).fetchone()
-        if inode is None or expected != (_attributes(inode),):
+        if inode is None or expected != (self._attributes(inode),):
             self._note(result, _key(number), "has different attributes")
 
     @contextmanager

@@ -23,6 +23,7 @@ from dwd.model.inode import Inode
 from dwd.operations.backup.io.contents import BackupContents
 from dwd.operations.backup.io.repository import ShowProgress
 from dwd.statemachine.namespace import acl
+from dwd.statemachine.namespace.tombstones import live_rows
 from dwd.statemachine.namespace.tree import check_name
 from dwd.statemachine.schema import keys, records
 from dwd.system.host.durable_files import file_errors, sync_directory
@@ -137,7 +138,7 @@ class Extraction:
         return sorted(entries, reverse=True)  # files that were created together share segments
 
     def _write_data(self, inode: Inode, file: BinaryIO) -> None:
-        for key, raw in self._contents.rows_of(b"E", inode.number):
+        for key, raw in live_rows(*(self._contents.rows_of(table, inode.number) for table in (b"E", b"5"))):
             extent = records.EXTENT.decode(raw)
             file.seek(keys.extent_offset(key))
             if extent.inline:
