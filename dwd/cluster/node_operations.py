@@ -32,15 +32,12 @@ from dwd.storage.bricks.bricks import Bricks
 from dwd.storage.bricks.reprobe import confirm
 from dwd.storage.maintenance.brick_checks import LossCost, worst
 from dwd.storage.maintenance.loss_impact import (
-    EXAMPLES,
     BadShards,
     ImpactSummary,
     ShardUsage,
-    affected_by,
-    expose,
     held_on,
-    loss_classifier,
     shortfall_of,
+    summarize_loss,
 )
 from dwd.storage.maintenance.other_groups import OtherGroups
 from dwd.storage.metadata.cas_retry import change_record, put
@@ -309,7 +306,7 @@ class NodeOperations:
             held = ShardUsage(sum(usage.shards for usage in usages), sum(usage.bytes for usage in usages))
             return LossCost(
                 held,
-                expose(state, loss_classifier(gone, bad), EXAMPLES, heartbeat, among=affected_by(state, gone, bad)),
+                summarize_loss(state, gone, bad, bad, heartbeat),
             )
 
         return await self.snapshots.request(count)

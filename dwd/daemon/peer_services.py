@@ -18,7 +18,7 @@ from dwd.storage.files.reaper import Reaper
 from dwd.storage.maintenance.damage_reports import DamageReports
 from dwd.storage.metadata.metadata import Metadata
 from dwd.system.runtime.tracing import Tracing
-from dwd.wire.peer_messages import FoundStrays, JoinAccepted, JoinRequest, SweepBrick
+from dwd.wire.peer_messages import FoundUnreferenced, JoinAccepted, JoinRequest, SweepBrick
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 
 
@@ -31,7 +31,7 @@ class LocalServices:
     reaper: Reaper
     orphans: OrphanTracker
     damage: DamageReports
-    sweep: Callable[[SweepBrick | FoundStrays], None]
+    sweep: Callable[[SweepBrick | FoundUnreferenced], None]
     find_source: Callable[[BrickId], Brick | None]  # of any node; any thread may call it
     find_brick: Callable[[BrickId], Brick | None]  # local bricks only
     shard_directories: Callable[[], dict[BrickId, bytes]]  # likewise; any thread may call it

@@ -32,7 +32,7 @@ from dwd.wire.group_messages import GroupSettings
 from dwd.wire.health import HealthCode, Symptom
 from dwd.wire.messages import DataCertificate
 from dwd.wire.metric import Reading
-from dwd.wire.peer_messages import FoundDamaged, FoundStrays, Purpose, ReleaseOrphans, SweepBrick
+from dwd.wire.peer_messages import FoundDamaged, FoundUnreferenced, Purpose, ReleaseOrphans, SweepBrick
 from dwd.wire.region_messages import JoinRegion, RegionAccepted
 from dwd.wire.remote_mount import Enrolled
 
@@ -258,7 +258,7 @@ class Peering:
         """Report unreadable shards to the leader. Raises DwError."""
         await self.others.request(self._leader(), FoundDamaged(tuple(shards)), _NOTIFY_TIMEOUT_S)
 
-    async def send_for_sweep(self, node: NodeId, request: SweepBrick | FoundStrays) -> None:
+    async def send_for_sweep(self, node: NodeId, request: SweepBrick | FoundUnreferenced) -> None:
         """Send a request to a node, or to the leader if that is 0. Raises DwError."""
         await self.others.request(node or self._leader(), request, _NOTIFY_TIMEOUT_S)
 

@@ -99,6 +99,8 @@ FEATURES: Final = {
     UPLOAD_POLICIES: (
         "local journals, which keep closed files when a mount fails",
         "native reads",
+        "repair, scrub and health without scans of the volume",
+        "limits of background work that apply to the cluster",
         "exact free space with a trash that shares data",
         "uploads that keep a file's protection mode",
         "regions that recover from a wrong clock",

@@ -153,7 +153,7 @@ class MetricsCollector:
         yield _scalar(m.ORPHANS, len(services.orphans))
         yield _scalar(m.ORPHANS_REAPED, services.reaper.reaped)
         yield _scalar(m.GARBAGE_SEGMENTS, services.garbage.segments_removed)
-        yield _scalar(m.GARBAGE_STRAYS, services.garbage.sweeper.strays.removed)
+        yield _scalar(m.GARBAGE_STRAYS, services.garbage.sweeper.unreferenced.removed)
         yield _scalar(m.SMALL_SEGMENTS, len(services.metadata.state.space_hints.small))
         yield _scalar(m.REPACKED_SEGMENTS, services.compactor.segments_written)
         yield _scalar(m.REPACKED, services.compactor.bytes_moved)

@@ -385,7 +385,7 @@ class StatusService:
             "orphans.waiting": len(self.orphans),
             "orphans.reaped": self.reaper.reaped,
             "garbage.segments_removed": self.garbage.segments_removed,
-            "garbage.strays_removed": self.garbage.sweeper.strays.removed,
+            "garbage.strays_removed": self.garbage.sweeper.unreferenced.removed,
             "process.tasks": trio.lowlevel.current_statistics().tasks_living,
             "repacker.segments_written": self.compactor.segments_written,
             "repacker.bytes_moved": self.compactor.bytes_moved,

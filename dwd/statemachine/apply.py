@@ -96,7 +96,7 @@ from dwd.statemachine.schema.protection_commands import (
     SnapshotOperation,
 )
 from dwd.statemachine.schema.quota_commands import DropQuota, PutQuota, QuotaOperation, ScanQuota
-from dwd.statemachine.schema.repair_commands import IndexSegments, MigrateSegments, UpdateShardQueues
+from dwd.statemachine.schema.repair_commands import IndexSegments, MigrateSegments, RepairOperation, UpdateShardQueues
 from dwd.statemachine.schema.retention_commands import (
     AdvanceRetentionClock,
     PlaceHold,
@@ -118,6 +118,7 @@ _FeatureOperation: TypeAlias = (
     SnapshotOperation
     | QuotaOperation
     | RetentionOperation
+    | RepairOperation
     | PartitionOperation
     | commands.MarkJournal
     | commands.ReapTombstones
@@ -243,8 +244,6 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return policies.set_policy(state, operation)
         case commands.MigrateShards() | commands.ReencodeSegment():
             return bricks.update_shard_locations(state, operation)
-        case IndexSegments() | MigrateSegments() | UpdateShardQueues():
-            return repair.perform(state, operation)
         case commands.PutBrick():
             return bricks.put_brick(state, operation)
         case commands.PutConversion():
@@ -271,12 +270,14 @@ def _dispatch(state: State, operation: Operation) -> Done:  # noqa: C901, PLR091
             return _dispatch_features(state, operation)
 
 
-def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation) -> Done:  # noqa: PLR0911 - as above
+def _dispatch_features(state: State, operation: _FeatureOperation | GeoOperation) -> Done:  # noqa: C901, PLR0911, PLR0912 - as above
     match operation:
         case CreateSnapshot() | DeleteSnapshot() | DropSavedRows():
             return snapshots.perform(state, operation)
         case commands.ReapTombstones():
             return tombstones.reap(state, operation)
+        case IndexSegments() | MigrateSegments() | UpdateShardQueues():
+            return repair.perform(state, operation)
         case commands.MarkJournal():
             return journal_marks.mark_journal(state, operation)
         case PutQuota() | DropQuota() | ScanQuota():

@@ -200,7 +200,7 @@ class SweepBrick(msgspec.Struct, frozen=True, array_like=True, tag=220):
     is_purge: bool = False  # the operator has released its unknown shards
 
 
-class FoundStrays(msgspec.Struct, frozen=True, array_like=True, tag=221):
+class FoundUnreferenced(msgspec.Struct, frozen=True, array_like=True, tag=221):
     """Report unreferenced shards, for the receiver to check and remove. Reply: PeerDone. Requires cluster version 8."""
 
     shards: tuple[tuple[BrickId, SegmentId, ShardIndex], ...]
@@ -248,7 +248,7 @@ PeerRequest: TypeAlias = (
     | KeyedJoinRequest
     | FoundDamaged
     | SweepBrick
-    | FoundStrays
+    | FoundUnreferenced
     | AskAuthority
     | TakeAuthority
     | PrepareVersion

@@ -18,7 +18,6 @@ from typing import Final
 
 from dwd.cli.admin_client import open_admin
 from dwd.storage.metastore.checkpoints import find_checkpoints
-from dwd.system.host.data_dir import read_identity
 from dwd.wire.admin.registry import VERSION, VersionRequest
 from scripts.benchmarks.capacity_repair import measure_repair
 from scripts.benchmarks.capacity_volume import FILE_SEGMENTS, LargeNode, create, store_path
@@ -121,11 +120,11 @@ class _Steps:
     def outage(self) -> None:
         """Take a brick away briefly. The recovery is timed from the probe that finds it again."""
         brick = self._node.bricks[-1]
-        aside = brick.rename(brick.with_name("aside"))
+        hidden = brick.rename(brick.with_name("hidden"))
         self.step("outage", lambda: time.sleep(_OUTAGE_S))
         del self.rows["outage, s"]
         _wait(lambda: self._node.request("heal status", check=False)["away"])
-        aside.rename(brick)
+        hidden.rename(brick)
         _wait(lambda: not self._node.values()["pending.bricks"])
         self.step("recovery from it", self._wait_until_whole)
 
@@ -169,7 +168,7 @@ class _Steps:
 
 
 def _newest_checkpoint(node: LargeNode) -> int:
-    return max((found.seal.index for found in find_checkpoints(node.bricks, read_identity(node.data))), default=0)
+    return max((found.seal.applied for found in find_checkpoints(node.bricks, node.identity)), default=0)
 
 
 def measure_size(root: Path, segments: int, idle_s: int, *, metadata_only: bool) -> _Steps:

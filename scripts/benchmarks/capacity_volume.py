@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dwd.codec.stored_names import shard_file_name
+from dwd.codec.volume_identity import VolumeIdentity
 from dwd.ec.segment_image import build_shards
 from dwd.model.bitmaps import RUN_IDS
 from dwd.model.ids import ROOT, BrickId, LogIndex, SegmentId, ShardIndex, segment_id
@@ -44,6 +45,13 @@ class LargeNode(Machine):
         """The directories, in the order of their ids."""
         return [self.root / f"brick-{number}" for number in range(1, _BRICKS + 1)]
 
+    @property
+    def identity(self) -> VolumeIdentity:
+        """The identity of its volume, once that exists."""
+        identity = read_identity(self.data)
+        assert identity is not None
+        return identity
+
 
 def create(node: LargeNode, segments: int, *, metadata_only: bool) -> None:
     """Create the volume, with files named 0, 1 and so on. With `metadata_only`, most shard files are left out."""
@@ -54,7 +62,7 @@ def create(node: LargeNode, segments: int, *, metadata_only: bool) -> None:
         (mount / str(first // FILE_SEGMENTS)).touch()
     node.unmount()
     node.stop()
-    volume = read_identity(node.data).volume
+    volume = node.identity.volume
     file = SqliteFile.open(store_path(node), volume)
     with closing(SqliteStore(file, volume)) as store:
         rows = _rows(node, State(store), file.applied_index, segments, metadata_only=metadata_only)
@@ -70,8 +78,9 @@ def store_path(node: Machine) -> Path:
 def _rows(
     node: LargeNode, state: State, index: LogIndex, segments: int, *, metadata_only: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    identity, length = read_identity(node.data), SEGMENT_BYTES_MAX
+    identity, length = node.identity, SEGMENT_BYTES_MAX
     directories = [f"{brick}/shards/" for brick in node.bricks]
+    inode = state.inode(ROOT)
     for position in range(segments):
         name, part = divmod(position, FILE_SEGMENTS)
         if not part:

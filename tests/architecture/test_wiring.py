@@ -35,7 +35,7 @@ HARMLESS_DEFAULTS = {
     "ClockSkewMonitor.has_started", "LogFiles.clock", "RateLimit.now", "RemoteStream._on_start", "S3Bucket.on_request",
     "StatusService.defragmentation", "StatusService.migration",
     # The pace and the cost of work.
-    "BackgroundThrottle.keep", "BucketOpener.listed", "Compactor.is_deferred", "FileReader.pause_s", "Health.is_costly",
+    "BucketOpener.listed", "Compactor.is_deferred", "FileReader.pause_s", "Health.is_costly",
     "OutboundConnection.unreachable_peers", "Peers.defers",
 }  # fmt: skip
 

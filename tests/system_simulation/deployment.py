@@ -21,7 +21,7 @@ SHARED = "/shared"  # the active-active realm
 
 # Only timers that decide when background work starts, never a lease or timeout on which correctness depends
 _SHORT_TIMERS = {
-    "dwd.storage.maintenance.strays.GRACE_S": 6.0,
+    "dwd.storage.maintenance.unreferenced_shards.GRACE_S": 6.0,
     "dwd.storage.maintenance.sweep._PERIOD_S": 120.0,
     "dwd.storage.maintenance.conversion._RETRY_S_MAX": 100.0,
     "dwd.storage.maintenance.healing._PERIOD_S": 100.0,

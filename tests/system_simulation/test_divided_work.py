@@ -79,7 +79,7 @@ def test_a_group_scrubs_the_bricks_of_nodes_without_a_replica_too():
 
 
 @simulated
-def test_a_node_finds_the_strays_on_its_bricks_and_the_responsible_nodes_remove_them():
+def test_a_node_finds_its_unreferenced_shards_and_the_responsible_nodes_remove_them():
     region, mount = _filled(3)
     region.dwd("trash set", "--days", 0)
     node, before = region.nodes[2], _shards(region.nodes[2])
@@ -94,7 +94,7 @@ def test_a_node_finds_the_strays_on_its_bricks_and_the_responsible_nodes_remove_
     listers = _callers("list_shards")
     node.stop()
     node.start()
-    wait_until(lambda: _shards(node) == before, "the strays are removed")
+    wait_until(lambda: _shards(node) == before, "the shards are removed")
     assert set(listers) <= {region.leader().name}  # which compares the bricks of a small volume with the records
 
 

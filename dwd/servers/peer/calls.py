@@ -31,7 +31,7 @@ from dwd.wire.peer_messages import (
     FetchSnapshot,
     Forward,
     FoundDamaged,
-    FoundStrays,
+    FoundUnreferenced,
     JudgedState,
     MetadataSpace,
     NotLeaderReply,
@@ -63,7 +63,7 @@ class CallServices:
     end_batch: Callable[[], None]  # called after all requests of one socket read
     release_orphans: Callable[[NodeId, tuple[InodeNumber, ...]], None]
     found_damaged: Callable[[tuple[tuple[SegmentId, ShardIndex], ...]], None]
-    sweep: Callable[[SweepBrick | FoundStrays], None]
+    sweep: Callable[[SweepBrick | FoundUnreferenced], None]
     snapshot_chunk: Callable[[bytes, int], Awaitable[bytes]]
     state_hash: Callable[[LogIndex], bytes | None]  # None: not available yet
     on_state_verdict: Callable[[LogIndex, bytes, tuple[NodeId, ...]], None]
@@ -158,7 +158,7 @@ class PeerCallServer:
                     services.release_orphans(self._node, request.numbers)
                 case FoundDamaged():
                     services.found_damaged(request.shards)
-                case SweepBrick() | FoundStrays():
+                case SweepBrick() | FoundUnreferenced():
                     services.sweep(request)
                 case AskStateHash():
                     digest = services.state_hash(request.end)

@@ -24,12 +24,12 @@ from dwd.storage.maintenance.loss_impact import (
     ImpactSummary,
     ShardLookup,
     ShardUsage,
-    brick_impact,
     drain_classifier,
     expose,
     held_on,
     segments_on,
     shortfall_of,
+    summarize_loss,
     unplaceable_bytes,
 )
 from dwd.storage.metadata.read_views import QueryProgressCallback
@@ -128,7 +128,7 @@ def loss_cost(
     held = held_on(state, progress).get(brick, ShardUsage())
     return LossCost(
         held,
-        brick_impact(state, brick, gone, bad, verified, progress),
+        summarize_loss(state, {*gone, brick}, bad, verified, progress, brick),
         awaited_on(state, brick, progress),
     )
 

@@ -293,6 +293,6 @@ class Fsck:
         async for batch in shards_on(online_brick):
             for file in (ShardFile(brick, *shard) for shard in batch):
                 wanted = file in among if among is not None else len(found) < _UNREFERENCED_MAX
-                if wanted and self._garbage.sweeper.strays.is_collectable(file):
+                if wanted and self._garbage.sweeper.unreferenced.is_collectable(file):
                     found.add(file)
         return found

@@ -35,8 +35,8 @@ from dwd.storage.maintenance.custody import Custody
 from dwd.storage.maintenance.garbage_holds import GarbageHolds
 from dwd.storage.maintenance.segment_locks import SegmentLocks
 from dwd.storage.maintenance.shard_queues import ShardFile, StoredQueue, as_rows
-from dwd.storage.maintenance.strays import SendToNode, StrayShards
 from dwd.storage.maintenance.sweep import Sweeper
+from dwd.storage.maintenance.unreferenced_shards import SendToNode, UnreferencedShards
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.aligned_ticks import next_tick
@@ -98,8 +98,8 @@ class GarbageCollector:
         self._awaited = PinnedSegments(metadata.state)
         self.holds: Final = holds
         self._leftovers = StoredQueue(metadata, ShardQueue.LEFTOVER)
-        strays = StrayShards(metadata, segments, claims, custody, send)
-        self.sweeper: Final = Sweeper(metadata, segments, custody, strays, self._leftovers)
+        unreferenced = UnreferencedShards(metadata, segments, claims, custody, send)
+        self.sweeper: Final = Sweeper(metadata, segments, custody, unreferenced, self._leftovers)
         self._last_pass = _RetainedSegments()
         self._collecting = trio.Lock()
         self.segments_removed = 0
@@ -121,7 +121,7 @@ class GarbageCollector:
 
     def status(self) -> GarbageStatus:
         """Return the current totals."""
-        return GarbageStatus(self.segments_removed, self.sweeper.strays.removed, self.shards_left)
+        return GarbageStatus(self.segments_removed, self.sweeper.unreferenced.removed, self.shards_left)
 
     def wants_compaction(self) -> bool:
         """Return whether space is short, and no backup or region could still need a segment that compaction frees."""

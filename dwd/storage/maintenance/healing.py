@@ -111,7 +111,7 @@ class Healer:
         self._must_recount = False
         self._unfinished_check = ""  # that may find shards to be missing which the counts do not show
         self._bricks_changed: trio.Event | None = None  # set once the bricks have changed since the last round
-        self.repairer = ReadRepairer(metadata, segments, migration, self._doubt)
+        self.repairer = ReadRepairer(metadata, segments, migration, self._suspect)
         self.damaged = self.repairer.damaged  # for Segments.on_damage
 
     async def run(self) -> None:
@@ -181,11 +181,11 @@ class Healer:
 
     def relist(self) -> None:
         """Compare all bricks with the records soon, because segments have arrived whose shards may be missing."""
-        self._presence.doubt(self._bricks.records())
+        self._presence.suspect(self._bricks.records())
         self._recount()
 
-    def _doubt(self, brick: BrickId) -> None:
-        self._presence.doubt([brick])
+    def _suspect(self, brick: BrickId) -> None:
+        self._presence.suspect([brick])
         self._recount()
 
     def _recount(self) -> None:

@@ -47,7 +47,7 @@ EXAMPLES: Final = 10  # default number of example paths per outcome
 _FATES: Final = tuple(SegmentCondition)  # the worst first
 _COUNTED_MIN: Final = 20_000  # extents read for the totals of the volume
 _COUNTED_FACTOR: Final = 16  # and this many more for each affected extent
-_DETAILED_MAX: Final = 4096  # on a brick with more shards, only the unreadable segments are traced to files
+_DETAILED_MAX: Final = 4096  # on bricks with more shards, only the unreadable segments are traced to files
 
 
 ShardLookup: TypeAlias = Callable[[Segment], Collection[ShardIndex]]
@@ -237,35 +237,37 @@ def _rows(state: State, exposed: Mapping[SegmentCondition, _Exposed], limit: int
     )
 
 
-def brick_impact(
+def summarize_loss(
     state: State,
-    brick: BrickId,
     gone: Collection[BrickId],
     bad: BadShards,
     verified: ShardLookup,
     progress: QueryProgressCallback,
+    brick: BrickId | None = None,
 ) -> ImpactSummary:
-    """Compute the impact of losing a brick on its own segments. `verified` may exclude some of the bad shards.
+    """Compute the impact of losing bricks, or only that on the segments of `brick`, which is one of them.
 
-    On a large brick, the rows for the segments that stay readable have no files, and their sizes are estimates.
+    `verified` may exclude some of the bad shards. If the bricks are large, the rows for the segments that stay readable
+    have no files, and their sizes are estimates.
     """
-    holdings, judge = holdings_of(state, progress), loss_classifier({*gone, brick}, verified)
-    if holdings.on(brick).segments <= _DETAILED_MAX:
-        return expose(state, judge, EXAMPLES, progress, among=segments_on(state, {brick}))
-    conditions, readable = dict.fromkeys({brick, *gone, *holdings.unplaced}, "gone"), Counter[Cohort]()
+    holdings, judge = holdings_of(state, progress), loss_classifier(gone, verified)
+    if sum(holdings.on(number).segments for number in (gone if brick is None else (brick,))) <= _DETAILED_MAX:
+        among = affected_by(state, gone, bad) if brick is None else segments_on(state, {brick})
+        return expose(state, judge, EXAMPLES, progress, among=among)
+    conditions, readable = dict.fromkeys({*gone, *holdings.unplaced}, "gone"), Counter[Cohort]()
 
     def unreadable() -> Iterator[Segment]:
         for run in _with_progress(runs_on(state, {*conditions, *bad.bricks()}), progress):
             for cohort, bitmap in cohorts_in(run, conditions, bad.bitmaps.get(run.number, {})):
                 if cohort.margin < 0:
                     yield from chain.from_iterable(chunks_of(state, run.number, bitmap & run.on(brick)))
-                else:
+                elif cohort.missing:
                     readable[cohort] += (bitmap & run.on(brick)).bit_count()
 
     summary = expose(state, judge, EXAMPLES, progress, among=unreadable())
     rows, rebuild, touched = {row.fate: row for row in summary.rows}, summary.rebuild_bytes, summary.touched_bytes
     for cohort, count in (+readable).items():
-        record, fate = holdings.by_set[cohort.layout, brick], fate_at(cohort.margin)
+        record, fate = holdings.by_layout[cohort.layout], fate_at(cohort.margin)
         row = rows.get(fate.value) or ExposureRow(fate=fate.value, files=0, bytes=0, segments=0, some=())
         size, shards = count * record.stored_bytes // record.segments, count * file_bytes(record) // record.segments
         rows[fate.value] = replace(row, segments=row.segments + count, bytes=row.bytes + size)

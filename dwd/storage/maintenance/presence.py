@@ -49,7 +49,7 @@ class PresenceCheck:
         self._on_compared = on_compared
         self.missing: Final = StoredQueue(metadata, ShardQueue.MISSING)
         self._uncompared = StoredQueue(metadata, ShardQueue.UNCOMPARED)
-        self._doubted: set[BrickId] = set()  # to be compared, whatever a sample shows
+        self._suspected: set[BrickId] = set()  # to be compared, whatever a sample shows
         self._routine: set[BrickId] = set()  # to be compared, although nothing suggests that they lack shards
         self._comparing: set[BrickId] = set()  # those for which no further cause has arisen since they were listed
         self._checked: dict[BrickId, tuple[int, float]] = {}  # the appearance count and the time
@@ -63,9 +63,9 @@ class PresenceCheck:
         """Check all bricks again."""
         self._checked = {brick: (appearances, -math.inf) for brick, (appearances, _) in self._checked.items()}
 
-    def doubt(self, bricks: Collection[BrickId]) -> None:
+    def suspect(self, bricks: Collection[BrickId]) -> None:
         """Have the next check compare these bricks."""
-        self._doubted.update(bricks)
+        self._suspected.update(bricks)
 
     @property
     def failure(self) -> str:
@@ -83,27 +83,27 @@ class PresenceCheck:
         """Check the bricks that are due, with work that does not grow with the volume."""
         self._awaits_index = not is_small(holdings) and is_being_indexed(self._state)
         due = [] if self._awaits_index else list(filter(self._is_due, self._segments.bricks))
-        doubted, appeared = self._doubted.intersection(due), self._note_checked(due, holdings)
-        self._doubted -= doubted
+        suspected, appeared = self._suspected.intersection(due), self._note_checked(due, holdings)
+        self._suspected -= suspected
         if is_small(holdings):
             await self._compare(due)
             return
 
         async def sample(brick: BrickId) -> None:
             if is_bucket(brick) or not is_indexed(self._state):
-                (doubted if brick in appeared and not is_bucket(brick) else self._routine).add(brick)
-            elif brick not in doubted and await self._fails_sample(brick, holdings):
-                doubted.add(brick)
+                (suspected if brick in appeared and not is_bucket(brick) else self._routine).add(brick)
+            elif brick not in suspected and await self._fails_sample(brick, holdings):
+                suspected.add(brick)
 
         await for_each(due, _CONCURRENCY, sample)
-        self._comparing -= doubted
-        await self._uncompared.add(map(_flag, sorted(doubted)))
+        self._comparing -= suspected
+        await self._uncompared.add(map(_flag, sorted(suspected)))
         self._wakeup.set()
 
     def _is_due(self, brick: BrickId) -> bool:
         appearances, checked_at = self._checked.get(brick, (None, 0.0))
         is_old = trio.current_time() - checked_at >= (BUCKET_LISTING_S if is_bucket(brick) else _PERIOD_S)
-        return is_old or brick in self._doubted or appearances != self._bricks.appearances(brick)
+        return is_old or brick in self._suspected or appearances != self._bricks.appearances(brick)
 
     def _note_checked(self, due: list[BrickId], holdings: Holdings) -> set[BrickId]:
         """Record the checks that begin. Return the bricks of which nothing current is known."""

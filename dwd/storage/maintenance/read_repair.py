@@ -34,7 +34,7 @@ _SEGMENTS_MAX: Final = 4096  # in memory; further ones are loaded from the store
 _UNSTORED_MAX: Final = 16_384  # further reports are dropped, and found again by a read or the scrub
 _STORE_S: Final = 1.0
 _RELOAD_S: Final = 30.0
-_DOUBT_SHARDS: Final = 16  # a brick with this many bad shards probably lacks others
+_SUSPECT_SHARDS: Final = 16  # a brick with this many bad shards probably lacks others
 _CONCURRENCY: Final = 2
 _RETRY_S: Final = 30.0  # retry delay after a brick failure or when there is no target brick
 _BUSY_RETRY_S: Final = 0.5  # retry delay when the segment was locked or changed concurrently
@@ -56,9 +56,9 @@ class ReadRepairer:
     """A queue that accepts damage reports from any task and repairs the shards in its own tasks."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, migration: ShardMigrator, doubt: Callable[[BrickId], None]
+        self, metadata: Metadata, segments: Segments, migration: ShardMigrator, suspect: Callable[[BrickId], None]
     ) -> None:
-        self._doubt = doubt
+        self._suspect = suspect
         self._bad_by_brick = Counter[BrickId]()
         self._stored = StoredQueue(metadata, ShardQueue.DAMAGED)
         self._unstored: dict[ShardFile, bool] = {}  # whether each is to be in the stored queue
@@ -87,10 +87,10 @@ class ReadRepairer:
     def _note(self, segment: SegmentId, index: ShardIndex, *, is_open: bool) -> bool:
         """Have the stored queue follow a report or its end. Return False if too many changes are waiting."""
         shard = ShardFile(NO_BRICK, segment, index)
-        if has_room := shard in self._unstored or len(self._unstored) < _UNSTORED_MAX:
+        if fits := shard in self._unstored or len(self._unstored) < _UNSTORED_MAX:
             self._unstored[shard] = is_open
             self._has_unstored.set()
-        return has_room
+        return fits
 
     async def _store_reports(self) -> None:
         await self._has_unstored.wait()
@@ -209,8 +209,8 @@ class ReadRepairer:
         self._repaired += len(repair)
         for brick in (segment.bricks[index] for index in repair):
             self._bad_by_brick[brick] += 1
-            if (count := self._bad_by_brick[brick]) >= _DOUBT_SHARDS and count.bit_count() == 1:  # ever less often
-                self._doubt(brick)
+            if (count := self._bad_by_brick[brick]) >= _SUSPECT_SHARDS and count.bit_count() == 1:  # ever less often
+                self._suspect(brick)
         return 0.0
 
     async def _confirmed(self, segment: Segment, indices: set[ShardIndex]) -> frozenset[ShardIndex]:

@@ -3,7 +3,7 @@
 The record points to a new brick only after the shard is durable there, and the old file is removed only after that
 command is durable. A segment that changed concurrently is skipped, and the shards written for it are removed.
 
-A crash leaves at most unreferenced shards, which the sweep removes (see `dwd.storage.maintenance.strays`). The same
+A crash leaves at most unreferenced shards, which the sweep removes (see `dwd.storage.maintenance.sweep`). The same
 applies when leadership ends: nothing more is removed here, because the next leader may have recorded an identical
 shard.
 """

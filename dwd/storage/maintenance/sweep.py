@@ -1,4 +1,4 @@
-"""The sweep: listing bricks to find the shards that no record places on them (see `dwd.storage.maintenance.strays`).
+"""The sweep: listing bricks to find the shards that no record places on them, for `UnreferencedShards` to remove.
 
 Each node lists the bricks in its custody, all at once. Before cluster version 8, every node lists every brick. A pass
 begins at full speed, which completes a small brick, and continues at a fixed pace from a saved position.
@@ -20,17 +20,17 @@ from dwd.model.buckets import BUCKET_LISTING_S, is_bucket
 from dwd.model.errors import BrickFault, Overloaded, Unreachable
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.storage.bricks.inventory import shards_on
-from dwd.storage.maintenance import strays
+from dwd.storage.maintenance import unreferenced_shards
 from dwd.storage.maintenance.custody import Custody, Positions
 from dwd.storage.maintenance.shard_queues import ShardFile, StoredQueue
-from dwd.storage.maintenance.strays import StrayShards
 from dwd.storage.maintenance.unknown_shards import Tally
+from dwd.storage.maintenance.unreferenced_shards import UnreferencedShards
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.background import Attempt, run_periodic
 from dwd.system.runtime.concurrency import for_each
 from dwd.system.runtime.time_slicing import TimeSlicer
-from dwd.wire.peer_messages import FoundStrays, SweepBrick
+from dwd.wire.peer_messages import FoundUnreferenced, SweepBrick
 
 _PERIOD_S: Final = 3600.0  # between the starts of two passes, unless one takes longer
 _POLL_S: Final = 1.0
@@ -54,7 +54,7 @@ class _Position(msgspec.Struct, frozen=True):
 
 @attrs.define
 class _Pass:
-    at_once: bool  # see `StrayShards.dispose`
+    at_once: bool  # see `UnreferencedShards.dispose`
     is_purge: bool = False
     directory: int = 0
     tally: Tally = attrs.Factory(Tally)
@@ -77,14 +77,19 @@ class Sweeper:
     """The task that has bricks swept when this node has a cause, and sweeps those in its custody."""
 
     def __init__(
-        self, metadata: Metadata, segments: Segments, custody: Custody, found: StrayShards, leftovers: StoredQueue
+        self,
+        metadata: Metadata,
+        segments: Segments,
+        custody: Custody,
+        found: UnreferencedShards,
+        leftovers: StoredQueue,
     ) -> None:
         self._metadata = metadata
         self._segments = segments
         self._bricks = segments.brick_set
         self._custody = custody
         self._role = custody.role
-        self.strays: Final = found
+        self.unreferenced: Final = found
         self._leftovers = leftovers
         self._unknown = found.unknown
         self._positions = Positions(metadata, "sweep positions", _Position)
@@ -114,7 +119,7 @@ class Sweeper:
         if due := [brick for brick in {**self._wanted, **self._passes} if self._is_ready(brick)]:
             await for_each(due, min(len(due), _CONCURRENCY), self._step)
         self.swept.set()
-        await self.strays.recheck_due()
+        await self.unreferenced.recheck_due()
 
     def _online(self) -> list[BrickId]:
         return [brick for brick in self._bricks.watched() if brick in self._segments.bricks]
@@ -134,7 +139,7 @@ class Sweeper:
         if age >= (BUCKET_LISTING_S if is_bucket(brick) else _PERIOD_S) and (self._lists(brick) or self._role.leads()):
             return True
         has_leavings = known.leavings != self._segments.leavings(brick)
-        return (self._role.leads() and not known.leading) or (has_leavings and age >= strays.GRACE_S)
+        return (self._role.leads() and not known.leading) or (has_leavings and age >= unreferenced_shards.GRACE_S)
 
     async def _request(self, brick: BrickId) -> None:
         if brick not in self._segments.bricks:
@@ -151,15 +156,15 @@ class Sweeper:
             if custodian is None:
                 self.heard(request)
             else:
-                await self.strays.send(custodian, request)
+                await self.unreferenced.send(custodian, request)
             self._requested[brick] = conditions
             self._purging -= {brick} if request.is_purge else set()
             del self._retry_at[brick]
 
-    def heard(self, request: SweepBrick | FoundStrays) -> None:
+    def heard(self, request: SweepBrick | FoundUnreferenced) -> None:
         """Accept a request of this node or another."""
-        if isinstance(request, FoundStrays):
-            self.strays.heard(request)
+        if isinstance(request, FoundUnreferenced):
+            self.unreferenced.heard(request)
         elif request.brick in self._segments.bricks:  # otherwise it is swept when it returns
             earlier = self._wanted.get(request.brick, request)
             self._wanted[request.brick] = SweepBrick(
@@ -174,7 +179,7 @@ class Sweeper:
             return False
         if brick in self._wanted and self._wanted[brick].is_purge:
             self._passes[brick] = _Pass(self._wanted.pop(brick).at_once, is_purge=True)
-            self.strays.purged.add(brick)
+            self.unreferenced.purged.add(brick)
         elif brick not in self._passes:
             saved = self._positions.get(brick) or _Position()
             request = self._wanted[brick] if saved.directory else self._wanted.pop(brick)  # a whole pass must follow
@@ -200,7 +205,7 @@ class Sweeper:
             else:
                 await self._pause(brick, current, listed)
         if attempt.failure is not None:
-            self._again_at[brick] = trio.current_time() + strays.GRACE_S
+            self._again_at[brick] = trio.current_time() + unreferenced_shards.GRACE_S
             self._wanted.pop(brick, None)
         if attempt.failure is not None or current.directory == _DIRECTORIES:
             del self._passes[brick]
@@ -226,15 +231,15 @@ class Sweeper:
 
     async def _examine(self, brick: BrickId, current: _Pass, batch: list[tuple[SegmentId, ShardIndex]]) -> None:
         slicer = TimeSlicer()
-        unreferenced, unrecorded = self.strays.classify(brick, batch)
+        unreferenced, unrecorded = self.unreferenced.classify(brick, batch)
         await slicer.pause()
         unknown = [shard for shard in unrecorded if shard not in self._leftovers]
         if current.directory and not current.tally.needs_operator:  # in a long pass, fresh deletions would add up
             unknown = [shard for shard in unknown if not await self._segments.lacks(brick, shard.segment, shard.index)]
         suspect = await self._unknown.suspect({shard.segment for shard in unknown}, current.tally) if unknown else ()
-        await self.strays.dispose([s for s in unreferenced if s.segment not in suspect], at_once=current.at_once)
+        await self.unreferenced.dispose([s for s in unreferenced if s.segment not in suspect], at_once=current.at_once)
         if current.is_purge:
-            await self.strays.dispose([s for s in unreferenced if s.segment in suspect], at_once=True)
+            await self.unreferenced.dispose([s for s in unreferenced if s.segment in suspect], at_once=True)
         elif not current.tally.needs_operator:
             current.deferred += (shard for shard in unreferenced if shard.segment in suspect)
 
@@ -250,17 +255,17 @@ class Sweeper:
     async def _finish(self, brick: BrickId, current: _Pass) -> None:
         kept = current.tally.count if current.tally.needs_operator and not current.is_purge else 0
         if not kept:
-            await self.strays.dispose(current.deferred, at_once=current.at_once)
+            await self.unreferenced.dispose(current.deferred, at_once=current.at_once)
         elif (
             kept != (self._positions.get(brick) or _Position()).kept
         ):  # it may include shards that were being collected
-            self._again_at[brick] = trio.current_time() + strays.GRACE_S
+            self._again_at[brick] = trio.current_time() + unreferenced_shards.GRACE_S
         await self._positions.save(brick, _Position(kept=kept) if kept else None)
 
     def pending(self) -> int:
         """Return the number of online bricks that may hold unreferenced shards for which this node has work left."""
         leftovers = self._leftovers.bricks() if self._role.leads() else ()
-        unfinished = {*self._wanted, *self._passes, *self._again_at, *self.strays.bricks(), *leftovers}
+        unfinished = {*self._wanted, *self._passes, *self._again_at, *self.unreferenced.bricks(), *leftovers}
         return sum(
             brick in unfinished
             or self._has_cause(brick)
@@ -278,4 +283,4 @@ class Sweeper:
     def purge_unknown(self) -> None:
         """Have the next sweeps, which begin at once, quarantine those shards."""
         self._purging.update(self.kept_unknown())
-        self.strays.purged.update(self._purging)
+        self.unreferenced.purged.update(self._purging)

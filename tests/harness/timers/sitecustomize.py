@@ -12,7 +12,7 @@ from importlib.machinery import PathFinder
 
 SECONDS = {
     "dwd.daemon.recovery.checkpointing._EARLY_S_MIN": 0.3,
-    "dwd.storage.maintenance.strays.GRACE_S": 4.0,
+    "dwd.storage.maintenance.unreferenced_shards.GRACE_S": 4.0,
     "dwd.storage.maintenance.gc._LEFTOVER_RETRY_S": 2.0,
     "dwd.storage.maintenance.healing._POLL_S": 3.0,
     "dwd.storage.maintenance.healing._RETRY_S": 2.0,

@@ -21,6 +21,7 @@ from dwd.raft.configuration import Configuration
 from dwd.statemachine.schema.commands import PutBrick
 from dwd.storage.bricks.io.directory import create_brick
 from dwd.storage.consensus.consensus import Consensus
+from dwd.storage.maintenance.loss_impact import BadShards
 from dwd.storage.maintenance.other_groups import OtherGroups
 from dwd.storage.metadata.read_views import ReadViews
 from tests.unit.fixtures.admin_node import FlushedConsensus
@@ -53,7 +54,7 @@ class Harness:
                 storage.metadata,
                 storage.bricks,
                 snapshots,
-                lambda: lambda _: (),
+                AsyncMock(return_value=BadShards()),
                 self.membership,
                 storage.rebalancer.wake,
                 AsyncMock(),

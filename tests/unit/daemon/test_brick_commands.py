@@ -37,7 +37,7 @@ async def test_scrub_reports_a_damaged_shard(admin: AdminNode) -> None:
     flip(admin.storage.shard(segment.id, 2))
     assert (await admin.request(ScrubReport, "scrub status", ScrubStatusRequest())).started == 0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(admin.storage.scrubber.run)
+        nursery.start_soon(admin.storage.run_scrubs)
         report = await admin.request(ScrubReport, "scrub start", ScrubStartRequest(wait=True))
         nursery.cancel_scope.cancel()
     assert (report.running, report.segments, report.damaged, report.clean) == (False, 3, 1, False)

@@ -43,8 +43,8 @@ UNMEASURED = {
         YieldPrimary DissolveRegionGroup""",
     "handles only the rows that it lists": """ForgetSegments MigrateShards ReencodeSegment ReclaimLease ShareDirectory
         ReserveName PutLocks ImportRows ActivatePartition RemovePartitionRoot RemovePartitionStub PinStubs UnpinStubs
-        PutConstraints PromotePartialResync RestoreShadowed MarkConflictResolved""",
-    "stops after a fixed number of rows": "AdvanceRetentionClock PurgeRegionRows Acked",
+        PutConstraints PromotePartialResync RestoreShadowed MarkConflictResolved MigrateSegments UpdateShardQueues""",
+    "stops after a fixed number of rows": "AdvanceRetentionClock PurgeRegionRows Acked IndexSegments",
 }
 
 

@@ -148,13 +148,13 @@ async def test_a_periodic_sweep_rechecks_an_orphan_before_removing_it(tmp_path: 
     _make_orphan(storage, segment_id(storage.metadata.epoch, 99), 1, 0, segment)
     for number in range(1, 7):
         await storage.sweeper.sweep(BrickId(number), at_once=False)
-    found = list(storage.sweeper.strays.waiting)
+    found = list(storage.sweeper.unreferenced.waiting)
     assert [(s.brick, s.segment) for s in found] == [(1, segment_id(storage.metadata.epoch, 99))]
     storage.segments.in_flight.add(found[0].segment)
-    await storage.sweeper.strays.remove_unreferenced(found)
+    await storage.sweeper.unreferenced.remove_unreferenced(found)
     assert len(storage.files()) == 7
     storage.segments.in_flight.clear()
-    await storage.sweeper.strays.remove_unreferenced(found)
+    await storage.sweeper.unreferenced.remove_unreferenced(found)
     await storage.check_intact()
 
 
@@ -233,15 +233,19 @@ async def test_a_node_sweeps_only_orphans_of_its_own_epochs(tmp_path: Path) -> N
     _register(storage, NodeAdminState.ACTIVE)
     for is_leader in (False, True):
         collector = _cluster_collector(storage, is_leader=is_leader)
-        assert [collector.sweeper.strays.is_collectable(file) for file in (before, ours, theirs)] == [True, True, False]
+        assert [collector.sweeper.unreferenced.is_collectable(file) for file in (before, ours, theirs)] == [
+            True,
+            True,
+            False,
+        ]
     storage.do(OpenEpoch(NodeId(2)))
-    assert not _cluster_collector(storage, is_leader=False).sweeper.strays.is_collectable(theirs)
-    assert _cluster_collector(storage, is_leader=True).sweeper.strays.is_collectable(theirs)
+    assert not _cluster_collector(storage, is_leader=False).sweeper.unreferenced.is_collectable(theirs)
+    assert _cluster_collector(storage, is_leader=True).sweeper.unreferenced.is_collectable(theirs)
     theirs = ShardFile(BrickId(1), segment_id(Epoch(4), 99), ShardIndex(0))
-    assert not _cluster_collector(storage, is_leader=True).sweeper.strays.is_collectable(theirs)
+    assert not _cluster_collector(storage, is_leader=True).sweeper.unreferenced.is_collectable(theirs)
     _register(storage, NodeAdminState.REMOVED)
-    assert not _cluster_collector(storage, is_leader=False).sweeper.strays.is_collectable(theirs)
-    assert _cluster_collector(storage, is_leader=True).sweeper.strays.is_collectable(theirs)
+    assert not _cluster_collector(storage, is_leader=False).sweeper.unreferenced.is_collectable(theirs)
+    assert _cluster_collector(storage, is_leader=True).sweeper.unreferenced.is_collectable(theirs)
     assert storage.state.find_segment(source) is not None
 
 
@@ -253,12 +257,12 @@ async def test_only_the_leader_sweeps_shards_of_a_recorded_segment(tmp_path: Pat
     other = next(brick for brick in range(1, 8) if brick not in segment.bricks)
     path = _make_orphan(storage, segment.id, other, 0, segment.id)
     orphan = ShardFile(BrickId(other), segment.id, ShardIndex(0))
-    assert not _cluster_collector(storage, is_leader=False).sweeper.strays.is_collectable(orphan)
+    assert not _cluster_collector(storage, is_leader=False).sweeper.unreferenced.is_collectable(orphan)
     leader = _cluster_collector(storage, is_leader=True)
     await leader.sweeper.sweep(BrickId(other), at_once=True)
-    assert list(leader.sweeper.strays.waiting) == [orphan]
+    assert list(leader.sweeper.unreferenced.waiting) == [orphan]
     assert path.exists()
-    await leader.sweeper.strays.remove_unreferenced([orphan])
+    await leader.sweeper.unreferenced.remove_unreferenced([orphan])
     assert not path.exists()
 
 
@@ -421,11 +425,11 @@ async def test_orphan_removal_is_postponed_without_a_leader(tmp_path: Path, monk
     with monkeypatch.context() as patch:
         patch.setattr(storage.metadata, "refresh", fail_without_leader)
         await collector.sweeper.sweep(BrickId(1), at_once=True)
-        left = list(collector.sweeper.strays.waiting)
+        left = list(collector.sweeper.unreferenced.waiting)
         assert left == [ShardFile(BrickId(1), unrecorded, ShardIndex(0))]
-        assert await collector.sweeper.strays.remove_unreferenced(left) == left
+        assert await collector.sweeper.unreferenced.remove_unreferenced(left) == left
     assert path.exists()
-    assert await collector.sweeper.strays.remove_unreferenced(left) == []
+    assert await collector.sweeper.unreferenced.remove_unreferenced(left) == []
     assert not path.exists()
 
 
@@ -445,7 +449,7 @@ async def test_the_leader_retries_shards_that_it_could_not_remove(tmp_path: Path
     await storage.bring_back(4)
     assert len(storage.files()) == 1
     await leader.sweeper.sweep(BrickId(4), at_once=True)
-    assert list(leader.sweeper.strays.waiting) == []
+    assert list(leader.sweeper.unreferenced.waiting) == []
     assert len(storage.files()) == 1
     await leader.remove_left()
     assert storage.files() == set()

@@ -44,9 +44,9 @@ async def test_an_orphan_that_cannot_be_quarantined_is_kept(tmp_path: Path, monk
     with monkeypatch.context() as patch:
         patch.setattr(BrickDirectory, "quarantine", lambda *_: False)
         await storage.sweeper.sweep(BrickId(1), at_once=True)
-    left = list(storage.sweeper.strays.waiting)
+    left = list(storage.sweeper.unreferenced.waiting)
     assert ([file.segment for file in left], len(storage.files())) == ([unrecorded.id], 6)
-    assert await storage.sweeper.strays.remove_unreferenced(left) == []
+    assert await storage.sweeper.unreferenced.remove_unreferenced(left) == []
     assert len(storage.files()) == 5
 
 

@@ -22,11 +22,11 @@ from dwd.storage.maintenance import indexing, sweep
 from dwd.storage.maintenance.loss_impact import (
     BadShards,
     affected_by,
-    brick_impact,
     expose,
     held_on,
     loss_classifier,
     segments_on,
+    summarize_loss,
 )
 from tests.unit.fixtures.storage_node import FOUR_TWO, StorageNode, flip, migrated, until
 
@@ -146,12 +146,12 @@ async def test_reports_read_only_the_affected_segments(tmp_path, monkeypatch, wo
     expected = expose(state, judge, 10, _quiet)
     work.clear()
     held = held_on(state, _quiet)
-    (row,) = brick_impact(state, 1, (), bad, bad, _quiet).rows
+    (row,) = summarize_loss(state, {1}, bad, bad, _quiet).rows
     assert (row.fate, row.segments, work["records"]) == ("degraded", held[1].shards, 0)
     assert expose(state, judge, 10, _quiet, among=affected_by(state, {9}, bad)) == expected
     assert work["records"] == held[9].shards
     lost = sum({1, 2, 3} <= {*segment.bricks} for segment in state.segments(b"S"))
-    assert brick_impact(state, 1, {2, 3}, bad, bad, _quiet).rows[0].segments == lost
+    assert summarize_loss(state, {1, 2, 3}, bad, bad, _quiet, 1).rows[0].segments == lost
 
 
 async def test_a_new_leader_checks_the_domains_only_of_changed_segments(tmp_path, monkeypatch, work, virtual_clock):
@@ -263,12 +263,12 @@ async def test_a_sweep_is_paced_and_resumes_from_its_saved_position(tmp_path, mo
     monkeypatch.setattr("dwd.storage.bricks.inventory._BATCH_SHARDS", 2)
     storage, starts, real = StorageNode(tmp_path, bricks=1, protection=Protection(1, 0)), [], sweep.shards_on
     last = storage.shard((await storage.fill(20, 1000))[-1], 0)
-    stray = shutil.copy(last, last.with_suffix(".7"))
+    unreferenced = shutil.copy(last, last.with_suffix(".7"))
     monkeypatch.setattr(sweep, "shards_on", lambda brick, start: starts.append(start) or real(brick, start))
     for seconds in (500, 1000):
-        assert stray.exists()
+        assert unreferenced.exists()
         storage.restart()
         with trio.move_on_after(seconds):
             await storage.sweeper.run()
-    assert not stray.exists()
+    assert not unreferenced.exists()
     assert starts[:5] == sorted(set(starts[:5]))

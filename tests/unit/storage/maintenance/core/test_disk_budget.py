@@ -10,7 +10,7 @@ from dwd.storage.maintenance.core.disk_budget import DiskBudget
 @pytest.mark.parametrize(
     ("demand", "repair_min", "clients_min"), [(0, 1, 0), (0.03, 0.95, 0.03), (0.2, 0.6, 0.2), (1, 0.3, 0.6)]
 )
-def test_repair_takes_what_clients_leave_and_a_third_of_a_saturated_disk(bandwidth, demand, repair_min, clients_min):
+def test_repair_takes_the_spare_bandwidth_and_a_third_of_a_saturated_disk(bandwidth, demand, repair_min, clients_min):
     budget, repaired, served = DiskBudget(0.0, 0), 0, 0
     for second in range(1, 301):
         repair = min(budget.bytes_per_s, bandwidth * max(0.5, 1 - demand))

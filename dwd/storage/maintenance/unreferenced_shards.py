@@ -39,16 +39,18 @@ from dwd.storage.maintenance.unknown_shards import Tally, UnknownShards
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.segments import Segments
 from dwd.system.runtime.background import Attempt
-from dwd.wire.peer_messages import FoundStrays, SweepBrick
+from dwd.wire.peer_messages import FoundUnreferenced, SweepBrick
 
 GRACE_S: Final = 60.0  # delay before the second check, a safeguard in addition to the other rules
 _WAITING_MAX: Final = 100_000  # for their second check; the rest wait for the next sweep
 _BATCH: Final = 512
 
-SendToNode: TypeAlias = Callable[[NodeId, SweepBrick | FoundStrays], Awaitable[None]]  # accepts LEADER; raises DwError
+SendToNode: TypeAlias = Callable[
+    [NodeId, SweepBrick | FoundUnreferenced], Awaitable[None]
+]  # accepts LEADER; raises DwError
 
 
-class StrayShards:
+class UnreferencedShards:
     """The shards that a sweep has found, until they are removed, passed on or referenced."""
 
     def __init__(
@@ -63,6 +65,7 @@ class StrayShards:
         self.waiting: dict[ShardFile, float] = {}  # with the time of the second check
         self.unknown: Final = UnknownShards(metadata)
         self.purged: set[BrickId] = set()  # the operator has released their unknown shards
+        self._removing = trio.Lock()  # or the sweeps of two bricks would compete for the lock of a segment
         self.removed = 0
 
     def classify(
@@ -72,10 +75,10 @@ class StrayShards:
         own = [shard for shard in listed if self._segments.owns(shard[0])]
         placed = {found.id: found.bricks for found in find_segments(self._metadata.state, (shard[0] for shard in own))}
         rest = (ShardFile(brick, number, i) for number, i in own if placed.get(number, ())[i : i + 1] != (brick,))
-        strays = list(filter(self._is_stray, rest))
-        return strays, [shard for shard in strays if self._record_of(shard) is None]
+        unreferenced = list(filter(self._is_unplaced, rest))
+        return unreferenced, [shard for shard in unreferenced if self._record_of(shard) is None]
 
-    def _is_stray(self, shard: ShardFile) -> bool:
+    def _is_unplaced(self, shard: ShardFile) -> bool:
         segment = self._record_of(shard)
         if segment is None:
             return self._segments.owns(shard.segment)
@@ -98,7 +101,7 @@ class StrayShards:
                 self._defer([shard], GRACE_S)
         self._defer(await self.remove_unreferenced(now), GRACE_S)
 
-    def heard(self, found: FoundStrays) -> None:
+    def heard(self, found: FoundUnreferenced) -> None:
         """Accept the shards that another node has found. Raises Overloaded."""
         if len(self.waiting) + len(found.shards) > _WAITING_MAX:
             raise Overloaded(f"{len(self.waiting)} unreferenced shards are waiting for removal")
@@ -145,8 +148,10 @@ class StrayShards:
             node = epoch_opener(self._metadata.state, epoch_of(shard.segment)) if self._role.leads() else LEADER
             by_node[node].append(shard)
         for node, found in list(by_node.items()):
-            with Attempt("stray-report", subject=f"node {node}" if node else "leader"):
-                await self.send(node, FoundStrays(tuple((shard.brick, shard.segment, shard.index) for shard in found)))
+            with Attempt("sweep-report", subject=f"node {node}" if node else "leader"):
+                await self.send(
+                    node, FoundUnreferenced(tuple((shard.brick, shard.segment, shard.index) for shard in found))
+                )
                 del by_node[node]
         return by_node[LEADER]
 
@@ -194,12 +199,12 @@ class StrayShards:
                 await self._metadata.refresh()  # a stale state may miss new references
             except (Unreachable, Overloaded):
                 return candidates
-        foreign = [shard for shard in candidates if self._is_stray(shard) and not self._is_unreferenced(shard)]
-        return await self._pass_on(foreign) + [
-            shard
-            for shard in candidates
-            if self._is_unreferenced(shard) and not await self._remove_unreferenced_shard(shard)
-        ]
+        foreign = [shard for shard in candidates if self._is_unplaced(shard) and not self._is_unreferenced(shard)]
+        left = await self._pass_on(foreign)
+        for shard in filter(self._is_unreferenced, candidates):
+            async with self._removing:
+                left += () if await self._remove_unreferenced_shard(shard) else (shard,)
+        return left
 
     async def _remove_unreferenced_shard(self, shard: ShardFile) -> bool:
         """Remove or quarantine a shard; return False if it is busy, its brick fails or there is no leader."""
