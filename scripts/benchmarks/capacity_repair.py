@@ -13,6 +13,7 @@ from typing import Final
 from scripts.benchmarks.command_line import DROP_CACHES, MIB
 from scripts.benchmarks.throttled_disks import set_rate, throttled_disks
 from tests.cluster.machines import Cluster, Machine
+from tests.cluster.racks import online_bricks
 from tests.harness.ports import free_port
 from tests.mount.volume import wait_until
 
@@ -31,7 +32,7 @@ class _Node(Machine):
     @property
     def bricks(self) -> list[Path]:
         first = _DISKS * (int(self.name[1:]) - 1)
-        return [self.root / f"disk-{number}/brick" for number in range(first, first + _DISKS)]
+        return [self.root.parent / f"disk-{number}/brick" for number in range(first, first + _DISKS)]
 
 
 class _Cluster(Cluster):
@@ -88,10 +89,13 @@ def _lose_and_measure(cluster: Cluster, read: list[int]) -> tuple[float, float]:
 
 def measure_repair(root: Path, nodes: int, disk_mib_per_s: int, *, is_loaded: bool) -> dict[str, float]:
     """Return the rows of one cluster. The throttle limits reads and writes separately; shares are of the reads."""
-    count, held_mib, cluster = _DISKS * nodes, _FILL_S * disk_mib_per_s, _Cluster(root)
+    count, held_mib, cluster = _DISKS * nodes, _FILL_S * disk_mib_per_s, _Cluster(root / "nodes")
+    cluster.root.mkdir()
     with throttled_disks(root, count, 4 * held_mib + 1024, 0) as disks:
         try:
-            cluster.begin(nodes, "--protection", "4+2")
+            cluster.begin(nodes)
+            wait_until(lambda: online_bricks(cluster.machines[1]) == count, "all bricks are online")
+            cluster.machines[1].request("protect", "/", "4+2")
             mount = cluster.machines[1].mount()
             files = [mount / str(number) for number in range(count * held_mib * 2 // 3 // _FILE_MIB)]
             for path in files:
