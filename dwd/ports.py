@@ -442,6 +442,9 @@ class SnapshotRepository(Protocol):
     def keep(self, manifest: Manifest, draft: SnapshotDraft) -> None:
         """Turn a draft into a durable snapshot and delete all but the two newest. Raises StoreFailed."""
 
+    def as_stored(self, manifest: Manifest) -> Manifest:
+        """Return the manifest under which this node can serve a snapshot that it has received."""
+
     def discard(self, draft: SnapshotDraft) -> None:
         """Delete a draft."""
 

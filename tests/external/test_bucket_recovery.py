@@ -13,6 +13,7 @@ from dwd.system.net.s3 import S3Bucket
 from tests.external.buckets import checkpoint, seals
 from tests.external.databases import kill_and_unmount, save
 from tests.harness.external import keys_below
+from tests.harness.large_stores import enlarge
 from tests.mount.volume import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -121,3 +122,23 @@ def test_recovery_finds_data_that_has_migrated_since_the_checkpoint(url, volumes
         assert volume.request("recover", "--yes")["damaged_files_total"] == 0
         assert (volume.mount() / "f").read_bytes() == data
         assert shards_by_brick(volume).keys() == bricks
+
+
+def test_a_large_store_is_uploaded_and_recovered_as_increments(url, volumes):
+    lost, new = volumes(), volumes()
+    lost.mount("--brick", url)
+    lost.unmount()
+    lost.stop_daemon()
+    enlarge(lost.data)
+    lost.mount()
+    for name in "abcde":
+        save(lost.path / name, name.encode())
+        checkpoint(lost, url)
+    lost.unmount()
+    lost.stop_daemon()
+    name, prefix = parse_s3_url(url)
+    with closing(S3Bucket(name)) as bucket:
+        sizes = [sum(found.size for found in bucket.list(prefix + seal.removesuffix("seal"))) for seal in seals(url)]
+    assert (len(sizes), max(sizes) < 50_000) == (2, True)
+    assert new.request("recover", "--brick", url, "--yes")["outcome"] == "recovered"
+    assert sorted(path.read_text() for path in new.mount().iterdir()) == list("abcde")

@@ -9,6 +9,7 @@ import pytest
 
 from dwd.storage.metastore.checkpoints import checkpoint_files, read_checkpoint
 from tests.harness.idleness import wait_until_idle
+from tests.harness.large_stores import enlarge
 from tests.mount.volume import Volume, durably, dwd, run_admin_command, wait_until
 from tests.recovery.commands import command, recover
 
@@ -178,3 +179,17 @@ def test_recover_uses_periodic_checkpoints_and_mirrors_on_external_bricks(
     assert recover(data)["outcome"] == "recovered"
     _check(volume, files)
     volume.assert_fsck_clean()
+
+
+def test_a_large_store_is_recovered_from_increments_that_span_restarts(volume: Volume) -> None:
+    data, files = volume.data, dict[str, bytes]()
+    _stop(volume)
+    enlarge(data)
+    for name in "abcd":
+        volume.mount()
+        _write(volume, files, name)
+        _stop(volume)
+    assert max(path.stat().st_size for path in _checkpoints(data)) < 100_000
+    _remove(data, "wal", "store", "bricks/1")
+    assert recover(data)["source"].startswith("checkpoint")
+    _check(volume, files)

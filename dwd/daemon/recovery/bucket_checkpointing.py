@@ -31,6 +31,9 @@ from dwd.storage.bricks.io.locations import BrickLocations
 from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.metastore.bucket_checkpoints import BucketCheckpoints
+from dwd.storage.metastore.increments import (
+    PartVerifier,
+)
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
 from dwd.storage.segments.segments import Segments
 from dwd.system.host.data_dir import DataDirectory
@@ -85,6 +88,7 @@ class BucketCheckpointer:
         self._verified_at = 0.0  # Unix time at which the newest checkpoint was known to be current
         self._groups_as_of: dict[int, int] = {}  # the same for the other groups, on the root group's leader
         self._covered_at = 0.0  # trio time at which the newest checkpoint last had every partition that has arrived
+        self._verifier = PartVerifier()
         self._lock = trio.Lock()
         self._working = threading.Lock()  # a thread that was abandoned still holds it
 
@@ -209,7 +213,7 @@ class BucketCheckpointer:
         return record is not None and (record.admin_state.takes_new or self._locations.identity.database)
 
     def _is_log_long(self) -> bool:
-        size = self._retained[0].length if self._retained else 0
+        size = self._retained[0].chain[0].length if self._retained else 0
         return self._logged_bytes() - self._logged_before > max(_LOG_BYTES_MIN, size)
 
     def _is_awaited(self) -> bool:
@@ -257,7 +261,10 @@ class BucketCheckpointer:
         wait = partial(self._wait_for_targets, checkpoints, finished)
         try:
             self._retained = await self._in_thread(
-                lambda: checkpoints.upload(store, identity, finished.is_set if throttled else None, wait), timeout_s
+                lambda: checkpoints.upload(
+                    store, identity, finished.is_set if throttled else None, wait, self._verifier
+                ),
+                timeout_s,
             )
         finally:
             finished.set()

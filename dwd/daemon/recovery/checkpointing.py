@@ -34,6 +34,9 @@ from dwd.storage.metastore.checkpoints import (
     released_index,
     write_checkpoint,
 )
+from dwd.storage.metastore.increments import (
+    PartVerifier,
+)
 from dwd.storage.metastore.sqlite_snapshot import copy_bytes
 from dwd.storage.segments.segments import Segments
 from dwd.system.host.brick_claims import claim_brick
@@ -96,6 +99,7 @@ class Checkpointer:
         self._layout: object = None  # as of the newest checkpoint of this run, or of the start
         self._is_complete = False  # this run has written every copy of the newest checkpoint
         self._retains = True
+        self._verifier = PartVerifier()
         self._lock = trio.Lock()
         self._writing = threading.Lock()  # a thread that was abandoned on a hung disk still holds it
         self._is_log_long()
@@ -264,10 +268,14 @@ class Checkpointer:
                     held = [
                         checkpoint for checkpoint in find_checkpoints(bricks, identity) if checkpoint.seal == newest
                     ]
-                    if sum(checkpoint.is_intact() for checkpoint in held) >= max(1, min(copies, len(bricks))):
+                    if sum(checkpoint.is_intact(self._verifier) for checkpoint in held) >= max(
+                        1, min(copies, len(bricks))
+                    ):
                         return []
                 is_finished = finished.is_set if throttled else None
-                self._newest, failures = write_checkpoint(self._data_dir.store, identity, bricks, copies, is_finished)
+                self._newest, failures = write_checkpoint(
+                    self._data_dir.store, identity, bricks, copies, is_finished, self._verifier
+                )
                 self._oldest = _oldest_index(find_checkpoints(bricks, identity))
                 return failures
             finally:

@@ -312,13 +312,14 @@ class SnapshotManager:
             await self._install_snapshot(repository, ready, ready.snapshot)
 
     async def _install_snapshot(self, repository: SnapshotRepository, ready: Ready, manifest: Manifest) -> None:
+        stored = await trio.to_thread.run_sync(repository.as_stored, manifest)
         await self._callbacks.write(ready)
         await self._parts.durability.sync_now()
         await self._replace_state(repository, manifest)
         self._bytes = 0
         self._kept = (manifest.index, manifest.index)  # the log no longer connects to any older snapshot
         self._callbacks.installed(ready)
-        self._offer(manifest)
+        self._offer(stored)
         await self._parts.durability.release()
 
     async def _replace_state(self, repository: SnapshotRepository, manifest: Manifest) -> None:

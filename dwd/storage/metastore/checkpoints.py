@@ -4,34 +4,45 @@ A checkpoint (dwd.codec.checkpoint) gets its name only when it is complete and d
 deleted only afterward. An empty file INDEX.released beside them records that states before that log index may refer to
 segments that were removed for lack of space, and INDEX.reached records how far the state store has come. All functions
 block.
+
+A checkpoint of a large store is an increment (dwd.storage.metastore.increments). An old checkpoint on which it builds
+is renamed to GENERATION.part instead of being deleted.
 """
 
 import logging
 import os
 import shutil
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 import attrs
-from blake3 import blake3
 
-from dwd.codec.checkpoint import LENGTH_BYTES, CheckpointSeal, decode_checkpoint_seal, encode_checkpoint_seal
+from dwd.codec.checkpoint import LENGTH_BYTES, CheckpointSeal, Part, decode_checkpoint_seal, encode_checkpoint_seal
 from dwd.codec.volume_identity import VolumeIdentity
 from dwd.model.errors import BrickFault, CorruptIdentity, CorruptStore, StoreFailed
 from dwd.model.ids import LogIndex
 from dwd.model.units import MIB
 from dwd.placement.capacity import reserve_bytes
 from dwd.storage.metastore.copy_throttle import SYNC_BYTES, CopyThrottle
+from dwd.storage.metastore.increments import (
+    Chain,
+    PartVerifier,
+    are_independent,
+    assemble,
+    draft_part,
+    read_from_disk,
+)
 from dwd.storage.metastore.mirror import brick_at
-from dwd.storage.metastore.sqlite_snapshot import copy_bytes, copy_state, has_intact_rows
+from dwd.storage.metastore.sqlite_snapshot import copy_bytes, has_intact_rows
 from dwd.system.host.devices import device_of
-from dwd.system.host.durable_files import forget_cached, sync_directory
+from dwd.system.host.durable_files import sync_directory
 
 _DIRECTORY: Final = "checkpoints"
 _SUFFIX: Final = ".checkpoint"
+_PART: Final = ".part"
 _RELEASED: Final = ".released"
 _REACHED: Final = ".reached"
 _DRAFT: Final = "draft"
@@ -50,26 +61,23 @@ class Checkpoint:
 
     def extract(self, target: Path) -> None:
         """Copy the state store to a new file. Raises CorruptStore if it does not match the seal, and OSError."""
-        with self.path.open("rb") as file, target.open("xb") as copy:
-            self._verify(file, copy.write)
+        assemble(self.seal.chain, self._read, target, self.seal.identity.volume)
 
-    def is_intact(self) -> bool:
+    def is_intact(self, verifier: PartVerifier) -> bool:
         """Return whether the content on disk matches the seal."""
-        forget_cached(self.path)
-        try:
-            with self.path.open("rb") as file:
-                self._verify(file, len)
-        except (OSError, CorruptStore):
-            return False
-        return True
+        chain = self.seal.chain
+        is_present = all(os.path.isfile(self.path_of(part)) for part in chain)
+        return is_present and verifier.is_intact(self.path.parent, chain, self._read)
 
-    def _verify(self, file: BinaryIO, consume: Callable[[bytes], object]) -> None:
-        hasher = blake3()
-        while data := file.read(min(SYNC_BYTES, self.seal.length - file.tell())):
-            hasher.update(data)
-            consume(data)
-        if hasher.digest() != self.seal.digest:
-            raise CorruptStore("the content does not match its checksum")
+    def path_of(self, part: Part) -> Path:
+        """Return the file that begins with one of its parts."""
+        if part not in self.seal.earlier:
+            return self.path
+        path = self.path.with_name(f"{part.generation:016d}{_SUFFIX}")
+        return path if os.path.exists(path) else path.with_suffix(_PART)
+
+    def _read(self, part: Part) -> Iterator[bytes]:
+        return read_from_disk(self.path_of(part), part)
 
 
 def checkpoint_directory(brick: Path, group: int) -> Path:
@@ -154,12 +162,17 @@ def _mark(bricks: Iterable[Path], group: int, index: LogIndex, suffix: str) -> N
 
 
 def write_checkpoint(
-    store: Path, identity: VolumeIdentity, bricks: Sequence[Path], copies: int, is_cancelled: Callable[[], bool] | None
+    store: Path,
+    identity: VolumeIdentity,
+    bricks: Sequence[Path],
+    copies: int,
+    is_cancelled: Callable[[], bool] | None,
+    verifier: PartVerifier | None = None,
 ) -> tuple[CheckpointSeal, list[str]]:
     """Copy the flushed state store to `copies` of the bricks, on as many different devices as possible.
 
     With `is_cancelled`, the copy is throttled, and is abandoned once that returns True. Returns the seal and, if fewer
-    copies were written than the bricks allow, the reasons.
+    copies were written than the bricks allow, the reasons. With `verifier`, the copy may be an increment.
 
     Raises:
         StoreFailed: no copy could be written.
@@ -168,24 +181,58 @@ def write_checkpoint(
     generation = 1 + max(
         (int(path.stem) for brick in bricks for path in checkpoint_files(brick, identity.group)), default=0
     )
-    size = copy_bytes(store)
+    usable = [  # the others are reported as missing bricks
+        brick for brick in _spread(bricks) if (superblock := brick_at(brick)) and superblock.volume == identity.volume
+    ]
+    parents = [] if verifier is None else _continuable(usable, identity, copies, verifier)
+    attempts: list[tuple[Sequence[Path], Chain]] = [(usable, ())]
+    if parents:
+        attempts.insert(0, ([parent.path.parents[1] for parent in parents], parents[0].seal.chain))
+    seal, failures = None, list[str]()
+    for number, (targets, chain) in enumerate(attempts, generation):
+        draft = partial(draft_checkpoint, store, identity, number, chain)
+        paths = [checkpoint_directory(brick, identity.group) / f"{number:016d}{_SUFFIX}" for brick in targets]
+        written, failures = _write_copies(draft, paths, copies, copy_bytes(store), is_cancelled)
+        seal = written or seal
+        if not failures:
+            break
+    if seal is None:
+        raise StoreFailed(f"no metadata checkpoint was written: {'; '.join(failures) or 'no brick is available'}")
+    _prune(bricks, identity, copies)
+    return seal, failures
+
+
+def _continuable(
+    bricks: Sequence[Path], identity: VolumeIdentity, copies: int, verifier: PartVerifier
+) -> list[Checkpoint]:
+    """Return the copies of the second-newest checkpoint, if they are as safe as those of a new one would be."""
+    found = find_checkpoints(bricks, identity)
+    older = next((other.seal for other in found if are_independent(other.seal.chain, found[0].seal.chain)), None)
+    if older is None or not older.mark or older.identity.key != identity.key:
+        return []
+    intact = [checkpoint for checkpoint in found if checkpoint.seal == older and checkpoint.is_intact(verifier)]
+    holders, best = [checkpoint.path.parents[1] for checkpoint in intact[:copies]], bricks[:copies]
+    is_as_safe = len(holders) == len(best) and len(set(map(_device, holders))) >= len(set(map(_device, best)))
+    return intact if is_as_safe else []
+
+
+def _write_copies(
+    write_draft: Callable[[Path, CopyThrottle | None], CheckpointSeal],
+    paths: Sequence[Path],
+    copies: int,
+    size: int,
+    is_cancelled: Callable[[], bool] | None,
+) -> tuple[CheckpointSeal | None, list[str]]:
     first: Checkpoint | None = None
     written, failures = 0, list[str]()
-    for brick in _spread(bricks):
+    for path in paths:
         if written == copies or (is_cancelled is not None and is_cancelled()):
             break
-        if (superblock := brick_at(brick)) is None or superblock.volume != identity.volume:
-            continue  # reported as a missing brick
-        directory = checkpoint_directory(brick, identity.group)
-        draft, path = directory / _DRAFT, directory / f"{generation:016d}{_SUFFIX}"
+        brick, draft = path.parents[1], path.with_name(_DRAFT)
         throttle = None if is_cancelled is None else CopyThrottle(draft, is_cancelled)
         try:
             _prepare(draft, size)
-            seal = (
-                _duplicate(first, draft, throttle)
-                if first
-                else draft_checkpoint(store, draft, identity, generation, throttle)
-            )
+            seal = _duplicate(first, draft, throttle) if first else write_draft(draft, throttle)
             draft.rename(path)
             sync_directory(path.parent)
         except (OSError, BrickFault) as error:
@@ -195,10 +242,14 @@ def write_checkpoint(
             with suppress(OSError):  # the next checkpoint removes it, or reports the disk's error
                 draft.unlink(missing_ok=True)
         first, written = first or Checkpoint(path, seal), written + 1
-    if first is None:
-        raise StoreFailed(f"no metadata checkpoint was written: {'; '.join(failures) or 'no brick is available'}")
-    _prune(bricks, identity, copies)
-    return first.seal, failures if written < copies else []
+    return None if first is None else first.seal, failures if written < copies else []
+
+
+def _device(brick: Path) -> int:
+    try:
+        return device_of(brick).failure_domain
+    except OSError:
+        return -1  # writing to it reports the error
 
 
 def _spread(bricks: Sequence[Path]) -> list[Path]:
@@ -206,10 +257,7 @@ def _spread(bricks: Sequence[Path]) -> list[Path]:
     devices: list[int] = []
     ranks: dict[Path, int] = {}
     for brick in bricks:
-        try:
-            device = device_of(brick).failure_domain
-        except OSError:
-            device = -1  # writing to it reports the error
+        device = _device(brick)
         ranks[brick] = devices.count(device)
         devices.append(device)
     return sorted(bricks, key=ranks.__getitem__)
@@ -228,22 +276,19 @@ def _prepare(draft: Path, size: int) -> None:
 
 
 def draft_checkpoint(
-    store: Path, draft: Path, identity: VolumeIdentity, generation: int, throttle: CopyThrottle | None
+    store: Path, identity: VolumeIdentity, generation: int, chain: Chain, draft: Path, throttle: CopyThrottle | None
 ) -> CheckpointSeal:
-    """Write a verified copy of the flushed state store and its seal. Raises BrickFault, CorruptStore, OSError."""
-    taken = time.time_ns()
-    draft.touch(0o600)
+    """Write a verified checkpoint, as an increment of `chain` if possible. Raises BrickFault, CorruptStore, OSError."""
     try:
-        applied = copy_state(store, draft, throttle)
+        *earlier, own = draft_part(store, identity.volume, draft, chain, generation, throttle)
     except CorruptStore as failure:  # SQLite does not say which of the two files failed
         raise BrickFault(str(failure)) from failure
-    if not has_intact_rows(draft, throttled=throttle is not None):
+    if not (earlier or has_intact_rows(draft, throttled=throttle is not None)):
         raise CorruptStore(f"{store} has a damaged row; stop the daemon and run `dwd recover`")
-    with draft.open("r+b") as file:
-        hasher = blake3()
-        while data := file.read(SYNC_BYTES):
-            hasher.update(data)
-        seal = CheckpointSeal(generation, applied, taken, file.tell(), hasher.digest(), identity)
+    seal = CheckpointSeal(
+        generation, own.applied, own.taken, own.length, own.digest, identity, own.mark, tuple(earlier)
+    )
+    with draft.open("ab") as file:
         sealed = encode_checkpoint_seal(seal)
         file.write(sealed + len(sealed).to_bytes(LENGTH_BYTES, "little"))
         file.flush()
@@ -264,10 +309,16 @@ def _duplicate(source: Checkpoint, draft: Path, throttle: CopyThrottle | None) -
 
 
 def _prune(bricks: Sequence[Path], identity: VolumeIdentity, copies: int) -> None:
-    kept = {checkpoint.path for checkpoint in _retained(find_checkpoints(bricks, identity), copies)}
-    for path in (path for brick in bricks for path in checkpoint_files(brick, identity.group) if path not in kept):
+    retained, group = list(_retained(find_checkpoints(bricks, identity), copies)), identity.group
+    kept = {checkpoint.path for checkpoint in retained}
+    needed = {checkpoint.path_of(part) for checkpoint in retained for part in checkpoint.seal.earlier}
+    files = [path for brick in bricks for path in (*checkpoint_files(brick, group), *_marks(brick, group, _PART))]
+    for path in (path for path in files if path not in kept):
         try:
-            path.unlink()
+            if path not in needed:
+                path.unlink()
+            elif path.suffix != _PART:
+                path.rename(path.with_suffix(_PART))
         except OSError as error:
             _log.warning("cannot delete the old checkpoint %s: %s", path, error.strerror)
 

@@ -24,6 +24,7 @@ from dwd.raft.types import Entry
 from dwd.storage.metastore.checkpoints import checkpoint_files, find_checkpoints, reached_index
 from dwd.storage.metastore.high_water_mark import HighWaterMarkFile
 from dwd.storage.metastore.mirror import MirrorDirectory
+from dwd.storage.metastore.snapshot_files import SnapshotFiles
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import check_end, check_wal
 from dwd.storage.metastore.wal_salvage import intact_parts
@@ -160,6 +161,12 @@ def _other_bases(data: Path, identity: VolumeIdentity, bricks: Sequence[Path], s
             yield Base("mirror", mirror.path, partial(mirror.restore_snapshot, volume=identity.volume))
     for checkpoint in checkpoints:
         yield Base("checkpoint", checkpoint.path, checkpoint.extract, checkpoint.seal.applied, checkpoint.seal.taken)
+    snapshots = SnapshotFiles(data / "snapshots", data / _STORE, identity.volume)
+    try:
+        for manifest, path in snapshots.increments():
+            yield Base("Raft snapshot", path, partial(snapshots.extract, manifest), manifest.index)
+    except OSError as failure:
+        skipped.append(_describe(data / "snapshots", failure))
     for path in sorted((data / "snapshots").glob("*-*.db"), reverse=True):
         yield Base("Raft snapshot", path, partial(shutil.copyfile, path))
     for path in sorted(data.glob(f"damaged*/{_STORE}")):

@@ -15,7 +15,8 @@ checksum is never returned.
 Format: application_id "DWFS"; tables kv and meta, both (k, v), with v = value + xxh3_64(k + value) big-endian; meta has
 "volume" (16 bytes) and "applied" (u64, big-endian). user_version is the cluster version. It changes in the transaction
 that writes the version row, and snapshots and mirrors inherit it. SQLCipher encrypts every page of an encrypted
-volume's store, including this header (dwd.storage.metastore.sqlite_connection).
+volume's store, including this header (dwd.storage.metastore.sqlite_connection). A large store also has the table
+of dwd.storage.metastore.change_journal.
 """
 
 import fcntl
@@ -35,6 +36,7 @@ from dwd.model.ids import LogIndex, VolumeId
 from dwd.model.units import KIB, MIB
 from dwd.statemachine.schema.keys import VERSION as VERSION_KEY
 from dwd.statemachine.schema.records import VERSION
+from dwd.storage.metastore.change_journal import record_changes
 from dwd.storage.metastore.keyring import key_of, locked
 from dwd.storage.metastore.sqlite_connection import SALT_BYTES, connect, connect_copy, sql_errors
 from dwd.system.host.durable_files import rewrite_file
@@ -165,7 +167,7 @@ class SqliteFile:
     def get_all(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Return the rows that exist for `keys`, which may number a few hundred."""
         try:
-            found = self._rows.execute(_select(len(keys)), list(map(bytearray, keys))).fetchall()
+            found = self._rows.execute(select_rows(len(keys)), list(map(bytearray, keys))).fetchall()
         except sql_errors() as error:
             raise _fault(self._path, error) from error
         return {key: unseal(self._path, key, sealed) for key, sealed in found}
@@ -200,7 +202,7 @@ class SqliteFile:
             DiskFull: nothing was written.
             StoreFailed: the write is not durable. The process must exit, because the state on disk is unknown.
         """
-        run = self._writer.execute
+        run, rows = self._writer.execute, list(rows)
         try:
             run("BEGIN IMMEDIATE")
             for statement, values in _statements(rows):
@@ -209,11 +211,17 @@ class SqliteFile:
             version = _version_of(self._path, self._writer)
             if run("PRAGMA user_version").fetchone() != (version,):
                 run(f"PRAGMA user_version = {version}")
+            record_changes(self._writer, [key for key, _ in rows], version)
             run("COMMIT")
             if self._path not in _pinned:
                 _checkpoint(self._writer)
         except sql_errors() as error:
             raise self._write_failure(error) from error
+
+    def check_settled(self) -> None:
+        """Raise DiskFull if some writes are only in SQLite's WAL, so that the file is incomplete by itself."""
+        if _log_of(self._path).stat().st_size:
+            raise DiskFull(f"{self._path}: the disk is full; free some space")
 
     def _write_failure(self, error: Exception) -> Fault | DataBusy:
         """Translate the failure of a transaction. On a full disk, roll it back so that it can be repeated."""
@@ -448,7 +456,8 @@ def _statements(rows: Iterable[tuple[bytes, bytes | None]]) -> Iterator[tuple[st
         yield _delete(len(deletes)), deletes
 
 
-def _select(rows: int) -> str:
+def select_rows(rows: int) -> str:
+    """Return the statement that reads the rows of this many keys."""
     return f"SELECT k, v FROM kv WHERE k IN ({','.join('?' * rows)})"  # noqa: S608 (placeholders only)
 
 

@@ -6,8 +6,8 @@ if the log still has its first entry.
 """
 
 import logging
-import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from dwd.model.errors import CorruptStore, CorruptWal, StoreFailed
@@ -36,9 +36,9 @@ def rebuild_state(data_dir: DataDirectory, volume: VolumeId, damage: CorruptStor
     """
     if not data_dir.in_cluster or not HighWaterMarkFile(data_dir.high_water_mark).kept.bound:
         return False
-    for index, term, content in _states(data_dir, volume):
+    for index, term, write in _states(data_dir, volume):
         if _fits(data_dir, volume, index, term):
-            _put_state(data_dir, volume, content)
+            _put_state(data_dir, write)
             _log.warning(
                 "this node is recovering from the state as of entry %d and its log, with no data loss; the "
                 "damaged state store is kept in %s: %s",
@@ -48,12 +48,13 @@ def rebuild_state(data_dir: DataDirectory, volume: VolumeId, damage: CorruptStor
     return False
 
 
-def _states(data_dir: DataDirectory, volume: VolumeId) -> Iterator[tuple[LogIndex, Term, Path | None]]:
-    """Yield the last index, term and content of each intact snapshot, newest first, then the empty state."""
-    for manifest, content in SnapshotFiles(data_dir.snapshots, data_dir.store, volume).intact_snapshots():
+def _states(data_dir: DataDirectory, volume: VolumeId) -> Iterator[tuple[LogIndex, Term, Callable[[Path], None]]]:
+    """Yield the last index, term and writer of each intact snapshot, newest first, then the empty state."""
+    snapshots = SnapshotFiles(data_dir.snapshots, data_dir.store, volume)
+    for manifest, content in snapshots.intact_snapshots():
         if has_intact_rows(content):
-            yield manifest.index, manifest.term, content
-    yield LogIndex(0), Term(0), None
+            yield manifest.index, manifest.term, partial(snapshots.extract, manifest)
+    yield LogIndex(0), Term(0), partial(SqliteStore.create, volume=volume)
 
 
 def _fits(data_dir: DataDirectory, volume: VolumeId, index: LogIndex, term: Term) -> bool:
@@ -63,14 +64,11 @@ def _fits(data_dir: DataDirectory, volume: VolumeId, index: LogIndex, term: Term
         return False
 
 
-def _put_state(data_dir: DataDirectory, volume: VolumeId, content: Path | None) -> None:
+def _put_state(data_dir: DataDirectory, write: Callable[[Path], None]) -> None:
     target = data_dir.begin_restoring()
-    if content is None:
-        SqliteStore.create(target.store, volume)
-    else:
-        try:
-            shutil.copyfile(content, target.store)
-            sync_file(target.store)
-        except OSError as error:
-            raise StoreFailed(f"{target.store}: {error.strerror}; check the disk, or free up space on it") from error
+    try:
+        write(target.store)
+        sync_file(target.store)
+    except OSError as error:
+        raise StoreFailed(f"{target.store}: {error.strerror}; check the disk, or free up space on it") from error
     data_dir.end_restoring()

@@ -22,6 +22,7 @@ from dwd.storage.consensus.consensus import Consensus
 from dwd.storage.metastore.snapshot_files import SnapshotFiles
 from dwd.storage.metastore.sqlite_store import SqliteStore
 from dwd.storage.metastore.wal_file import records_after
+from tests.harness.large_stores import enlarge
 from tests.harness.sizes import sampled
 from tests.system_simulation.faults import isolated
 from tests.system_simulation.machine.scheduler import current_process
@@ -198,3 +199,31 @@ def test_a_leader_reports_a_snapshot_rejected_for_a_corrupt_row():
 )
 def test_only_a_cheap_snapshot_is_taken_early(mib, age_s, duration_s, is_due):
     assert SnapshotPolicy().is_due(1, mib << 20, age_s, duration_s) == is_due
+
+
+@simulated
+def test_increments_of_a_large_store_serve_a_follower_and_rebuild_a_lost_store():
+    cluster = Cluster(3, policy=SnapshotPolicy(entries=100, trailing=2))
+    for node in cluster.nodes:
+        node.kill()
+        enlarge(node.data)
+    *peers, behind = cluster.nodes
+    for node in peers:
+        node.start()
+    for _ in range(5):
+        before = cluster.leader().consensus.applied
+        cluster.write(120)
+        until(lambda: all(node.consensus.snapshots.newest > before for node in peers))  # noqa: B023 - called here
+    for node in peers:
+        assert max(node.data.glob("snapshots/*.manifest")).with_suffix(".increment").stat().st_size < 100 * KIB
+    behind.start()
+    cluster.converge()
+    assert any(isinstance(message, InstallSnapshot) for message in cluster.received)
+    node = peers[1]  # the first has a mirror
+    applied = node.consensus.snapshots.newest
+    node.kill()
+    shutil.rmtree(node.data / "store")
+    with isolated([node.host]):
+        node.start()
+        assert (node.consensus.applied >= applied, node.consensus.recovering) == (True, False)
+    cluster.converge()
