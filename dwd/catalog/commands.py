@@ -14,7 +14,7 @@ from dwd.catalog.core.messages import Answered, Bindings, QueryJob, Row
 from dwd.catalog.core.names import escaped
 from dwd.catalog.core.rate_limit import RateLimit
 from dwd.catalog.core.schema import INTEGER_MAX, USAGE_QUERY
-from dwd.catalog.core.statements import check_statement, parse_bindings
+from dwd.catalog.core.statements import check_statement, may_read_segments, parse_bindings
 from dwd.catalog.core.suspicion import suspicion
 from dwd.catalog.projections import Projection, Projections, Summary
 from dwd.model.caller import CALLER
@@ -56,7 +56,9 @@ class CatalogCommands:
                 self._report(f"a sign of SQL injection ({sign})")
             try:
                 check_statement(request.query)
-                projection, warnings = await self._projection(show, fresh=request.fresh)
+                projection, warnings = await self._projection(
+                    show, fresh=request.fresh, with_segments=may_read_segments(request.query)
+                )
                 result = await self._query(projection, request.query, bindings, request.limit, request.timeout)
             except SqlDenied:
                 if not sign:
@@ -115,12 +117,14 @@ class CatalogCommands:
         if self._requests > limits.REQUESTS_MAX:
             raise Overloaded(f"{limits.REQUESTS_MAX} queries are running or waiting on this node")
 
-    async def _projection(self, show: ShowProgress, *, fresh: bool) -> tuple[Projection, list[str]]:
+    async def _projection(
+        self, show: ShowProgress, *, fresh: bool, with_segments: bool = False
+    ) -> tuple[Projection, list[str]]:
         unresponsive = await self._flush() if fresh else []
         warnings = [
             f"the mount at {label} did not respond, so its buffered changes are missing" for label in unresponsive
         ]
-        return await self._projections.get(show, fresh=fresh), warnings
+        return await self._projections.get(show, fresh=fresh, with_segments=with_segments), warnings
 
     async def _query(self, projection: Projection, query: str, values: Bindings, rows: int, seconds: int) -> Answered:
         async with self._children:

@@ -50,6 +50,7 @@ class Projection:
 
     file: ProjectionFile
     summary: Summary
+    has_segments: bool
 
 
 @attrs.define(eq=False)
@@ -57,6 +58,7 @@ class _Build:
     done: trio.Event = attrs.field(factory=trio.Event)
     progress: Progress = attrs.field(factory=lambda: Progress(0, 0, "inodes", "copying the metadata"))
     outcome: Projection | DwError | None = None
+    with_segments: bool = False
 
     def advance(self, message: Advanced) -> None:
         self.progress = Progress(message.done, message.total, "inodes", "building the tables")
@@ -66,7 +68,7 @@ class _Build:
 class Projections:
     """One build runs at a time, and completes even if its callers leave."""
 
-    _build: Callable[[Callable[[Advanced], None]], Awaitable[tuple[ProjectionFile, Built]]]
+    _build: Callable[[Callable[[Advanced], None], bool], Awaitable[tuple[ProjectionFile, Built]]]
     _clock: WallClock
     current: Projection | None = None
     latest: Summary | None = None
@@ -81,13 +83,15 @@ class Projections:
         """Whether a build is in progress."""
         return self._running is not None
 
-    async def get(self, show: ShowProgress, *, fresh: bool) -> Projection:
+    async def get(self, show: ShowProgress, *, fresh: bool, with_segments: bool = False) -> Projection:
         """Return a recent projection or, with `fresh`, one that is begun after this call. Raises DwError."""
-        if not fresh and self.current and trio.current_time() - self.current.summary.ended < limits.REUSE_S:
+        is_recent = self.current and trio.current_time() - self.current.summary.ended < limits.REUSE_S
+        if not fresh and is_recent and self.current and (self.current.has_segments or not with_segments):
             return self.current
         build = None if fresh else self._running
-        if build is None:
+        if build is None or (with_segments and not build.with_segments):
             build = self._next = self._next or _Build()
+            build.with_segments |= with_segments
             self._wanted.set()
         while build.outcome is None:
             show((self._running or build).progress)
@@ -113,12 +117,12 @@ class Projections:
         self._next = None
         as_of, began = self._clock.now_ns() // NS_PER_S, trio.current_time()
         try:
-            file, built = await self._build(build.advance)
+            file, built = await self._build(build.advance, build.with_segments)
         except DwError as error:
             build.outcome, self.failure = type(error)(*error.args), error.code  # its traceback would keep the file
         else:
             self.latest, self.failure = Summary(built, as_of, began, trio.current_time(), file.seal()), ""
-            build.outcome = self.current = Projection(file, self.latest)
+            build.outcome = self.current = Projection(file, self.latest, build.with_segments)
             self.builds += 1
         self._running = None
         build.done.set()

@@ -250,3 +250,9 @@ def test_a_fresh_query_sees_the_mounts_of_other_nodes(clusters):  # noqa: F811
     (first.mount() / "remote").write_bytes(b"12345")
     query = "SELECT (SELECT count(*) FROM nodes), size FROM files WHERE name = 'remote'"
     assert second.request("sql", query, "--fresh")["rows"] == [[2, 5]]
+
+
+def test_the_segment_tables_are_built_only_for_a_query_that_names_them(site):
+    site.volume.request("usage", "--fresh")
+    assert site.rows("SELECT count(*) FROM _segments") == [[0]]
+    assert site.rows("SELECT count(*) > 0 FROM shards") == [[1]]

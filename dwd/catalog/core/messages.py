@@ -29,6 +29,7 @@ class BuildJob(msgspec.Struct, frozen=True):
     protection: str  # the volume's default
     bricks: dict[int, BrickFacts]
     bytes_max: int
+    with_segments: bool = False
 
 
 class QueryJob(msgspec.Struct, frozen=True):

@@ -52,6 +52,11 @@ def check_statement(query: str) -> None:
         raise SqlDenied("only one statement is allowed")
 
 
+def may_read_segments(query: str) -> bool:
+    """Return whether a query names the table of segments or of shards. SQLite accepts any kind of quotes."""
+    return any(token.strip("'\"`[]").lower() in {"segments", "shards"} for token in tokens(query))
+
+
 def parse_bindings(params: Sequence[str], document: str) -> Bindings:
     """Return the values of --param or --bind. Raises SqlInvalid."""
     if not document:

@@ -14,6 +14,7 @@ from dwd.catalog.io.audit_table import fill_audit
 from dwd.catalog.io.child import receive, send, serve
 from dwd.catalog.io.file_tables import FileTables
 from dwd.catalog.io.memory_database import open_database
+from dwd.catalog.io.segment_tables import SegmentTables
 from dwd.codec.encryption import SecretKey
 from dwd.model.errors import SqlLimit
 from dwd.model.ids import VolumeId
@@ -53,40 +54,27 @@ def build(job: BuildJob) -> Built:
 def _fill(database: apsw.Connection, job: BuildJob) -> None:
     """Add the root group, and then one group after another."""
     files = FileTables(database, job.protection, lambda done: send(Advanced(done, max(done, total))))
+    segments = SegmentTables(database)
     with open_cut(Path(os.fsdecode(job.checkpoint))) as (root, _):
         total, groups = root.volume.inodes, groups_with_data(root)
         files.add_root(root.store)
-        _insert(database, _segment_tables(root) | _other_tables(root, job))
+        _insert(database, _other_tables(root, job))
+        segments.add(root.segments(b"S") if job.with_segments else ())
     for group in groups:
         send(NeedsGroup(group))
         with open_cut(Path(os.fsdecode(receive(bytes))), root) as (state, _):
             total += own_inodes(state)
             served = (record.root for record in state.partitions.by_id.values() if record.is_visible)
             files.add_partitions(state.store, served)
-            _insert(database, _segment_tables(state))
+            segments.add(state.segments(b"S") if job.with_segments else ())
     files.finish()
+    segments.finish()
 
 
 def _insert(database: apsw.Connection, tables: dict[str, Iterable[Row]]) -> None:
     for table, rows in tables.items():
         marks = ", ".join("?" * len(database.execute(f"PRAGMA table_info({table})").fetchall()))
         database.executemany(f"INSERT INTO {table} VALUES ({marks})", rows)  # noqa: S608 - our own names
-
-
-def _segment_tables(state: State) -> dict[str, Iterable[Row]]:
-    segments = (
-        (
-            f"{segment.id:016x}",
-            segment.protection.name,
-            segment.meant.name,
-            segment.length,
-            segment.stored_length,
-            segment.live,
-        )
-        for segment in state.segments(b"S")
-    )
-    shards = ((f"{segment.id:016x}", *shard) for segment in state.segments(b"S") for shard in enumerate(segment.bricks))
-    return {"segments": segments, "shards": shards}
 
 
 def _other_tables(state: State, job: BuildJob) -> dict[str, Iterable[Row]]:

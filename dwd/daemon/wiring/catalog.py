@@ -75,6 +75,7 @@ async def _build(
     cut_source: CutSource,
     checkpoint: Path,
     advance: Callable[[Advanced], None],
+    with_segments: bool,  # noqa: FBT001 - a callback
 ) -> tuple[MemoryFile, Built]:
     identity, file = locations.identity, MemoryFile()
     await trail.flush()
@@ -88,6 +89,7 @@ async def _build(
         protection=identity.protection.name,
         bricks={brick.id: BrickFacts(brick.path, brick.state, brick.total, brick.free) for brick in bricks},
         bytes_max=projection_bytes_max(),
+        with_segments=with_segments,
     )
     try:
         async with volume_cuts(cut_source, groups, checkpoint, "a query", pause=False) as cuts:

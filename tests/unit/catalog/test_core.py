@@ -15,15 +15,18 @@ from dwd.catalog.core.hard_links import meeting_points
 from dwd.catalog.core.messages import Answered, BuildJob, Built, QueryJob
 from dwd.catalog.core.rate_limit import RateLimit
 from dwd.catalog.core.schema import SCHEMA, TABLES
-from dwd.catalog.core.statements import check_statement, parse_bindings
+from dwd.catalog.core.statements import check_statement, may_read_segments, parse_bindings
 from dwd.catalog.core.suspicion import suspicion
 from dwd.catalog.io.audit_table import fill_audit
 from dwd.catalog.io.build_child import build
 from dwd.catalog.io.memory_database import open_database
 from dwd.catalog.io.processes import MemoryFile
 from dwd.catalog.io.query_child import run_query
+from dwd.catalog.io.segment_tables import SegmentTables
 from dwd.catalog.projections import Projections
 from dwd.model.errors import NoSpace, Overloaded, RateLimited, SqlDenied, SqlInvalid, SqlLimit
+from dwd.model.protection import Protection
+from dwd.model.segment import Segment
 from dwd.security.audit.core.records import Event
 from dwd.security.audit.io.directory import AuditDirectory
 from dwd.system.host.wall_clock import SystemClock
@@ -167,7 +170,7 @@ def test_the_rate_limit_is_per_user_and_recovers():
 def test_builds_are_shared_reused_retried_and_released():
     failures, shown = [], []
 
-    async def slow_build(_):
+    async def slow_build(*_):
         await trio.sleep(10)
         if failures:
             raise failures.pop()
@@ -206,7 +209,7 @@ def test_builds_are_shared_reused_retried_and_released():
 def test_queries_beyond_the_limits_wait_or_are_refused():
     outcomes = []
 
-    async def empty_build(_):
+    async def empty_build(*_):
         return MemoryFile(), Built((), "")
 
     async def slow_query(_):
@@ -252,3 +255,25 @@ def test_the_audit_table_keeps_the_newest_records_and_reports_truncation(tmp_pat
     database.execute("PRAGMA journal_mode = OFF;" + SCHEMA).fetchall()
     assert "only the newest 7 records" in fill_audit(database, directory)
     assert database.execute("SELECT seq FROM audit").get == list(range(5, 12))
+
+
+def test_segments_take_little_space_and_can_be_joined_with_their_shards():
+    file, count, full = MemoryFile(), 20_000, 8 << 20
+    database = open_database(file.descriptor, writable=True)
+    database.pragma("journal_mode", "OFF")
+    database.execute("BEGIN;" + SCHEMA)
+    tables, bricks = SegmentTables(database), (1, 2, 0, 70_001, 70_002, 9)
+    tables.add(Segment(1, (1 << 40) + n, Protection(4, 2), full, full, bricks, bytes(32)) for n in range(count))
+    tables.add([Segment(1, 10, Protection(2, 1), 100, 300, (9, 2, 1), bytes(32), Protection(4, 2))])
+    tables.finish()
+    database.execute("COMMIT")
+    assert file.seal() < 30 * count
+
+    def rows(query):
+        assert may_read_segments(query)
+        return run_query(QueryJob(file.descriptor, query, (), 10, 60)).rows
+
+    assert rows("SELECT * FROM [Segments] WHERE length = '100'") == (("0" * 15 + "a", "2+1", "4+2", 100, 100, 300),)
+    assert rows("SELECT position, brick FROM 'shards' WHERE segment = '0000010000000001'") == tuple(enumerate(bricks))
+    assert rows("SELECT count(*) FROM segments JOIN shards ON segment = id") == ((6 * count + 3,),)
+    assert not may_read_segments("SELECT * FROM files WHERE path = '/shards/1' -- segments")
