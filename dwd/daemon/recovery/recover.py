@@ -324,9 +324,6 @@ class _Recovery:
         self.show(Progress(2, _STEPS, "steps", "checking the shards"))
         state.begin(index, time.time_ns(), 0, SessionId(b""))
         bucket, report = self._take_bucket(recovered), self._review_protections(state, report)
-        survey = ShardSurvey(
-            self.survivor.bricks, BucketSurvey(bucket.url, bucket.superblock.brick) if bucket else None
-        )
         identity = replace(identity, bucket=bucket.url if bucket and identity.bucket else identity.bucket)
         recovered.remove_peers()
         if report.detached_regions:
@@ -336,7 +333,8 @@ class _Recovery:
         recovered.close_sessions(keep_own=self._is_complete(newest) and not groups.ids)
         recovered.match_bricks(identity, self.survivor.superblocks)
         with scratch_database() as database:
-            check = DataCheck(survey, DigestSet(database))
+            in_bucket = BucketSurvey(bucket.url, bucket.superblock.brick, database) if bucket else None
+            check = DataCheck(ShardSurvey(self.survivor.bricks, in_bucket), DigestSet(database))
             if groups.ids:
                 self._settle(recovered, groups, planned, check)
             check.add(recovered)
@@ -461,8 +459,8 @@ class _Recovery:
         if self.data_dir is None:
             return report
         url, brick = present_bucket_url(root), present_bucket(root)
-        survey = ShardSurvey(self.survivor.bricks, BucketSurvey(url, brick.id) if url and brick else None)
-        with surviving_group.opened(self.survivor.identity) as recovered:
+        with surviving_group.opened(self.survivor.identity) as recovered, scratch_database() as database:
+            survey = ShardSurvey(self.survivor.bricks, BucketSurvey(url, brick.id, database) if url and brick else None)
             recovered.skip_used_numbers(survey.highest_epoch())
             recovered.flush(surviving_group.index)
         problems = surviving_group.install(self.survivor, group_identity(self.data, self.survivor.identity, group))

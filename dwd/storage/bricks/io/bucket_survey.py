@@ -1,9 +1,10 @@
 """Direct access to the objects of a bucket brick that no daemon is serving, for offline recovery. Blocks."""
 
+import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import cached_property
-from itertools import chain
+from itertools import chain, filterfalse
 
 import attrs
 
@@ -19,39 +20,41 @@ class BucketSurvey:
 
     url: str
     brick: BrickId
+    _scratch: sqlite3.Connection  # holds the listing
 
     def holds(self, segment: SegmentId) -> bool:
         """Return whether a segment is in service, or in the quarantine from which a daemon restores it."""
-        return segment in self._serving or segment in self._quarantined
+        return self._listing.execute("SELECT 1 FROM listed WHERE id = ?", (segment.to_bytes(8),)).fetchone() is not None
 
     def segments(self, also: str) -> Iterator[SegmentId]:
         """Yield all segment IDs, including those in the directory `also`."""
-        return chain(self._serving, self._quarantined, self._segments(f"{also}/"))
+        return chain(self._listed(is_serving=True), self._listed(is_serving=False), self._segments(f"{also}/"))
 
     def quarantine(self, is_known: Callable[[SegmentId], bool], directory: str, *, dry_run: bool) -> int:
         """Move the objects of unknown segments to a directory, and count them."""
-        unknown, (name, prefix) = (
-            [segment for segment in self._serving if not is_known(segment)],
-            parse_s3_url(self.url),
-        )
+        count, (name, prefix) = 0, parse_s3_url(self.url)
         with closing(S3Bucket(name)) as bucket:
-            for segment in () if dry_run else unknown:
-                bucket.move(prefix + shard_key(segment, 0), f"{prefix}{directory}/{shard_name(segment, 0)}")
-        return len(unknown)
+            for segment in filterfalse(is_known, self._listed(is_serving=True)):
+                count += 1
+                if not dry_run:
+                    bucket.move(prefix + shard_key(segment, 0), f"{prefix}{directory}/{shard_name(segment, 0)}")
+        return count
 
     @cached_property
-    def _serving(self) -> set[SegmentId]:
-        return self._segments(SHARDS)
+    def _listing(self) -> sqlite3.Connection:
+        self._scratch.execute("CREATE TABLE listed (id BLOB PRIMARY KEY, is_serving INTEGER) WITHOUT ROWID")
+        for directory in (SHARDS, QUARANTINE):
+            rows = ((segment.to_bytes(8), directory == SHARDS) for segment in self._segments(directory))
+            self._scratch.executemany("INSERT OR IGNORE INTO listed VALUES (?, ?)", rows)
+        return self._scratch
 
-    @cached_property
-    def _quarantined(self) -> set[SegmentId]:
-        return self._segments(QUARANTINE)
+    def _listed(self, *, is_serving: bool) -> Iterator[SegmentId]:
+        for (raw,) in self._listing.execute("SELECT id FROM listed WHERE is_serving = ?", (is_serving,)):
+            yield SegmentId(int.from_bytes(raw))
 
-    def _segments(self, directory: str) -> set[SegmentId]:
+    def _segments(self, directory: str) -> Iterator[SegmentId]:
         name, prefix = parse_s3_url(self.url)
         with closing(S3Bucket(name)) as bucket:
-            return {
-                shard[0]
-                for s3_object in bucket.list(prefix + directory)
-                if (shard := shard_of(s3_object.key)) is not None
-            }
+            for s3_object in bucket.list(prefix + directory):
+                if (shard := shard_of(s3_object.key)) is not None:
+                    yield shard[0]
