@@ -3,6 +3,7 @@
 import os
 import socket
 import threading
+import zlib
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -164,8 +165,18 @@ def create(
         try:
             source = _SegmentSource(stack.enter_context(_connect(data)), skips_lost=not temporary)
             groups = stack.enter_context(closing(_group_cuts(data, root, source, offered)))
+            journal = data / "store" / f"sealed-{zlib.crc32(os.fsencode(location)):08x}"
             checkpoint = Checkpoint(
-                identity, root, index, created_ns, source.read, key_of(identity.volume), own_key, call_daemon, groups
+                identity,
+                root,
+                index,
+                created_ns,
+                source.read,
+                key_of(identity.volume),
+                own_key,
+                call_daemon,
+                groups,
+                journal,
             )
             report = write_backup(repository, checkpoint, key, show, full=request.full)
         except _Disconnected:

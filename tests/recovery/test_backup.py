@@ -10,17 +10,20 @@ from contextlib import contextmanager
 
 import pytest
 
+from dwd.cli import backup_source
 from dwd.daemon.config import ServeOptions
 from dwd.daemon.recovery.restore import restore
 from dwd.model.errors import CorruptStore, DataBusy, NotTrusted, VolumeMismatch
+from dwd.operations.backup.core.objects import Kind
 from dwd.operations.backup.io.repository import list_backups, open_repository
 from dwd.operations.backup.io.verify import verify
 from dwd.system.net.s3 import S3Bucket
+from tests.encryption.plaintext import new_key
 from tests.harness.s3_server import BUCKET, SECRET, s3_server
 from tests.harness.shifted_clock import ShiftedClock
 from tests.harness.versions import create_baseline_volume
 from tests.mount.volume import Volume, durably, dwd, environment, run, wait_until
-from tests.recovery.commands import backup
+from tests.recovery.commands import backup, command
 from tests.regions.conftest import sites, two  # noqa: F401 - fixtures
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -31,7 +34,9 @@ MIB = 1 << 20
 INTERRUPTED = """
 import itertools, os, sys
 from dwd.operations.backup.io import directory_target, s3_target
+from dwd.daemon.recovery import restore_progress
 from dwd.cli.main import main
+restore_progress._SAVE_S = 0
 method, prefix, count, number = sys.argv[1:5]
 calls = itertools.count(1)
 def interrupting(original):
@@ -255,8 +260,7 @@ def test_a_flipped_byte_is_detected_and_the_next_backup_replaces_the_object(sour
     assert {"/large", "/small/deep/link"} & set(report["affected_files"])
     with pytest.raises(CorruptStore, match=files[-1].name):
         restore(str(target), ServeOptions(tmp_path / "new", brick_paths=(tmp_path / "brick",)))
-    assert sorted(os.listdir(tmp_path / "new")) == ["incomplete-restore", "lock"]
-    assert os.listdir(tmp_path / "brick") == []
+    assert set(os.listdir(tmp_path / "new")) - {"incomplete-restore.progress"} == {"incomplete-restore", "lock"}
     backup(source.data, "create", target)
     assert len(verify(str(target)).verified) == 2
     assert not os.listdir(target / "damaged")
@@ -442,4 +446,48 @@ def test_a_backup_of_an_active_active_region_restores_as_a_standalone_volume(two
     assert_same(mount, new.path)
     durably(new.path / "file")
     durably(new.path / "another")
+    new.assert_fsck_clean()
+
+
+def test_a_backup_with_more_indexes_than_a_manifest_holds_can_be_read(source, volumes, tmp_path, monkeypatch):
+    monkeypatch.setattr("dwd.operations.backup.io.create._INDEXES_MAX", 1)
+    monkeypatch.setattr("dwd.operations.backup.core.objects._INDEX_ENTRIES_MAX", 2)
+    target, stream = tmp_path / "target", tmp_path / "export"
+    created = command("backup", "create", target, "--data", source.data)
+    with open_repository(str(target)) as repository:
+        manifest = repository.load(created["id"]).manifest
+    assert (manifest.format, len(manifest.indexes), manifest.index_levels > 1) == (6, 1, True)
+    assert backup(source.data, "prune", target, "--yes")["removed_objects"] == 0
+    assert verify(str(target)).objects == created["objects"]
+    backup(source.data, "export", target, stream)
+    assert_same(source.path, restored(volumes, stream).path)
+    monkeypatch.setattr("dwd.operations.backup.io.create.MANIFEST_BYTES_MAX", 100)
+    assert "manifest" in command("backup", "create", target, "--data", source.data)["error"]["message"]
+    assert len(list_backups(str(target)).backups) == 1
+
+
+def test_an_encrypted_backup_and_its_restore_continue_after_a_kill(volumes, tmp_path, monkeypatch):
+    source, new, target = volumes(), volumes(), tmp_path / "target"
+    key = ("--key-file", new_key(tmp_path / "key"))
+    source.mount()
+    for number in range(80):  # more than are in progress at once
+        durably(source.path / str(number), os.urandom(200_000))
+    killed(("put", ".sig", 1), source.data, "create", target, *key)
+    read, requested = backup_source._SegmentSource.read, []
+    monkeypatch.setattr(backup_source._SegmentSource, "read", lambda own, ids: requested.extend(ids) or read(own, ids))
+    created = command("backup", "create", target, "--data", source.data, *key)
+    assert (requested, list(source.data.glob("store/sealed-*"))) == ([], [])
+    backup(source.data, "restore", target, "--path", "7", "--to", tmp_path, *key)
+    assert (tmp_path / "7").read_bytes() == (source.path / "7").read_bytes()
+
+    with open_repository(str(target)) as repository:
+        objects = [
+            entry for entry in repository.entries(repository.load(created["id"]).manifest) if entry.kind is Kind.SEGMENT
+        ]
+    killed(("get", objects[-1].name, 1), new.data, "restore", target, *key)
+    (target / objects[1].name).unlink()  # it is not needed again
+    min(new.data.glob("bricks/*/shards/*/*"), key=lambda path: path.name).unlink()  # but the first one is
+    assert 0 < backup(new.data, "restore", target, *key)["resumed_segments"] < len(objects)
+    assert not list(new.data.glob("incomplete-restore*"))
+    assert_same(source.path, new.mount())
     new.assert_fsck_clean()

@@ -44,16 +44,17 @@ def restore_path(
     target = Path(os.fsdecode(read_name(request.to)), os.fsdecode(names[-1]) if names else manifest.id)
     warnings = [UNPINNED] if repository.signers is None else []
     try:
-        contents = BackupContents(repository, manifest, unlock_backup(repository, manifest, sources))
-        settings = State(MemoryStore())
-        for key, value in contents.rows(*keys.table(b"d")):
-            settings.store.put(restored_key(key), value)
-        warnings += _apply_newest(settings, repository, manifest, sources)
-        warnings += _authorize(settings, manifest, request, target.parent)
-        if (source := contents.find(names)) is None:
-            raise NotFound(f"backup {manifest.id} has no {shown_name(path)}; paths begin at the root of the volume")
-        extraction = Extraction(contents, show)
-        extraction.run(source, path, target)
+        with scratch_database() as database:
+            contents = BackupContents(repository, manifest, unlock_backup(repository, manifest, sources), database)
+            settings = State(MemoryStore())
+            for key, value in contents.rows(*keys.table(b"d")):
+                settings.store.put(restored_key(key), value)
+            warnings += _apply_newest(settings, repository, manifest, sources)
+            warnings += _authorize(settings, manifest, request, target.parent)
+            if (source := contents.find(names)) is None:
+                raise NotFound(f"backup {manifest.id} has no {shown_name(path)}; paths begin at the root of the volume")
+            extraction = Extraction(contents, show)
+            extraction.run(source, path, target)
     except UNDECODABLE as error:
         raise CorruptStore(f"backup {manifest.id} has a row that cannot be decoded: {error}") from error
     return BackupPathReport(
@@ -79,8 +80,8 @@ def _apply_newest(
     if (latest := repository.choose("")) != manifest.id:
         try:
             newest = repository.load(latest).manifest
-            contents = BackupContents(repository, newest, unlock_backup(repository, newest, sources))
             with scratch_database() as database:
+                contents = BackupContents(repository, newest, unlock_backup(repository, newest, sources), database)
                 carry_back(settings, contents.rows(*keys.table(b"d")), LaterSeals(database), has_credentials=False)
         except (*UNUSABLE, ObjectArchived, WrongKey) as error:
             return [f"the revocations and profiles of the newest backup are unknown: {error}"]

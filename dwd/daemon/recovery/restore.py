@@ -2,6 +2,8 @@
 
 The identity is written last. Until then the data directory holds a marker file, so no release opens it or creates a
 volume in it. The marker lists the bricks, which lets the next restore remove what a killed one left.
+
+A restore of the same backup with the same options instead keeps the identity and the shards, and rebuilds the rest.
 """
 
 import os
@@ -12,6 +14,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
+from hashlib import sha256
 from itertools import chain, groupby
 from pathlib import Path
 from typing import Final
@@ -29,10 +32,11 @@ from dwd.daemon.fips_check import check_fips
 from dwd.daemon.recovery.audit_copies import AuditRestorer
 from dwd.daemon.recovery.installation import group_identity
 from dwd.daemon.recovery.later_protections import LaterSeals, carry_back, undone_after
-from dwd.daemon.unlocking import with_encoding
+from dwd.daemon.recovery.restore_progress import PROGRESS, RestoreProgress, discard_plan, saved_plan
+from dwd.daemon.unlocking import unlock, with_encoding
 from dwd.ec.segment_image import build_shards
 from dwd.model.cluster_version import NEWEST, SECURITY
-from dwd.model.errors import CorruptStore, FormatTooNew, ObjectArchived, VolumeMismatch, WrongKey
+from dwd.model.errors import CorruptStore, FormatTooNew, NotPermitted, ObjectArchived, VolumeMismatch, WrongKey
 from dwd.model.escaping import shown_name, shown_text
 from dwd.model.ids import ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
 from dwd.model.limits import SHARDS_MAX
@@ -74,7 +78,8 @@ from dwd.security.compliance.restores import authorize_restore
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.partition_commands import SyncGroup
 from dwd.statemachine.schema.state import State
-from dwd.storage.bricks.io.directory import BrickDirectory, create_brick
+from dwd.storage.bricks.io.directory import BrickDirectory, create_brick, open_brick
+from dwd.storage.bricks.io.shard_survey import ShardSurvey
 from dwd.storage.metastore.keyring import key_of
 from dwd.storage.metastore.mirror import brick_at
 from dwd.storage.metastore.sqlite_file import SqliteFile
@@ -91,6 +96,8 @@ from dwd.wire.admin.protocol import Progress
 _MARKER: Final = "incomplete-restore"
 _HARMLESS: Final = frozenset({"lock", "lost+found", CONFIG_NAME, CVE, DRILLS, RUNBOOKS, f"{_MARKER}.new"})
 _BATCH_BYTES: Final = 8 * MIB  # of rows per transaction
+_BATCH_SEGMENTS: Final = 4096
+_STARTED_OVER: Final = "an interrupted restore was discarded, because it had another backup or other options"
 
 
 def restore(
@@ -105,7 +112,8 @@ def restore(
     """Restore a backup (by default the latest) into the empty directory `options.data`. Blocks.
 
     The options for bricks and protection apply as they do for any new volume. A root key opens an encrypted backup,
-    and encrypts the new volume under a new volume key. A failure leaves no volume behind.
+    and encrypts the new volume under a new volume key. A failure leaves no volume behind, but keeps the shards for the
+    next attempt.
 
     Raises:
         NotPermitted: the files are protected, and the caller has neither a grant nor an `emergency` reason.
@@ -127,13 +135,14 @@ def restore(
             options = attrs.evolve(options, compresses=manifest.compresses)
         with closing(DataDirectory.open(options.data)) as data_dir:
             _check_empty(data_dir.path)
-            _remove_incomplete(data_dir)
-            default = parse_protection(manifest.protection) if options.tier is None else options.policy.protection
-            identity = plan_volume(data_dir.path, options.bricks, options.brick_paths, options.protection, default)
-            identity = with_encoding(identity, options)
-            with _incomplete(data_dir, identity):
+            plan = _plan_of(manifest, options)
+            identity, notes = _begin(data_dir, manifest, options, plan)
+            with (
+                _incomplete(data_dir, identity),
+                closing(RestoreProgress(data_dir.path, identity.volume, plan)) as progress,
+            ):
                 audit = AuditRestorer(data_dir.path, identity.node, key_of(identity.volume))
-                writer = _Restore(repository, manifest, decoder, data_dir, identity, show, audit, sources)
+                writer = _Restore(repository, manifest, decoder, data_dir, identity, show, audit, sources, progress)
                 version = writer.run(emergency)
                 keep_choices(options)
                 remember(data_dir.path, options.key)
@@ -152,10 +161,38 @@ def restore(
         audit_logs=tuple(audit.logs),
         omitted=tuple(map(shown_text, manifest.omitted)),
         review=tuple(map(shown_text, writer.review)),
-        warnings=(*([UNPINNED] if signers is None else []), *audit.warnings, *incompleteness(manifest)),
+        warnings=(*([UNPINNED] if signers is None else []), *notes, *audit.warnings, *incompleteness(manifest)),
         unreadable_segments=manifest.unreadable_segments,
         damaged_files=damaged,
+        resumed_segments=writer.resumed,
     )
+
+
+def _plan_of(manifest: Manifest, options: ServeOptions) -> bytes:
+    """Return a digest of everything that decides the content and location of the shards."""
+    layout = (options.bricks, [os.path.abspath(path) for path in options.brick_paths], options.protection)
+    encoding = (_default_protection(manifest, options), options.compresses, options.key is None)
+    return sha256(ascii((manifest.id, manifest.merkle_root, layout, encoding)).encode()).digest()
+
+
+def _default_protection(manifest: Manifest, options: ServeOptions) -> Protection | None:
+    return parse_protection(manifest.protection) if options.tier is None else options.policy.protection
+
+
+def _begin(
+    data_dir: DataDirectory, manifest: Manifest, options: ServeOptions, plan: bytes
+) -> tuple[VolumeIdentity, list[str]]:
+    """Return the unlocked identity of an interrupted attempt with this plan, or else a new one, and warnings."""
+    with file_errors(data_dir.path):
+        if (earlier := saved_plan(data_dir.path)) == plan:
+            identity = decode_identity(read_small(data_dir.path / _MARKER))
+            unlock(data_dir.path, options.key, identity)
+            _remove_incomplete(data_dir, keeps_shards=True)
+            return identity, []
+    _remove_incomplete(data_dir, keeps_shards=False)
+    default = _default_protection(manifest, options)
+    identity = plan_volume(data_dir.path, options.bricks, options.brick_paths, options.protection, default)
+    return with_encoding(identity, options), [] if earlier is None else [_STARTED_OVER]
 
 
 def _check_empty(data: Path) -> None:
@@ -172,12 +209,13 @@ def _incomplete(data_dir: DataDirectory, identity: VolumeIdentity) -> Iterator[N
         try:
             yield
         except BaseException:
-            _remove_incomplete(data_dir)
+            _remove_incomplete(data_dir, keeps_shards=saved_plan(data_dir.path) is not None)
             raise
+        _remove(data_dir.path / PROGRESS)
         (data_dir.path / _MARKER).unlink()
 
 
-def _remove_incomplete(data_dir: DataDirectory) -> None:
+def _remove_incomplete(data_dir: DataDirectory, *, keeps_shards: bool) -> None:
     """Remove what an unfinished restore has created. The marker stays, so that a mount creates no empty volume."""
     marker = data_dir.path / _MARKER
     with file_errors(data_dir.path):
@@ -185,6 +223,12 @@ def _remove_incomplete(data_dir: DataDirectory) -> None:
             return
         identity = decode_identity(read_small(marker))
         (data_dir.path / "identity").unlink(missing_ok=True)
+        for path in (data_dir.wal, data_dir.store.parent, data_dir.path / AUDIT, data_dir.path / GROUPS):
+            _remove(path)
+        if keeps_shards:
+            return
+        discard_plan(data_dir.path)
+        _remove(data_dir.path / PROGRESS)
         for location in identity.bricks:
             brick = data_dir.brick(location.path)
             superblock = brick_at(brick)
@@ -192,7 +236,7 @@ def _remove_incomplete(data_dir: DataDirectory) -> None:
                 for name in ("shards", "spare", "superblock.copy", "superblock"):
                     _remove(brick / name)
         own_bricks = [data_dir.brick(location.path) for location in identity.bricks if not os.path.isabs(location.path)]
-        for path in (*own_bricks, data_dir.wal, data_dir.store.parent, data_dir.path / AUDIT, data_dir.path / GROUPS):
+        for path in own_bricks:
             _remove(path)
         if own_bricks and own_bricks[0].parent.is_dir() and not any(own_bricks[0].parent.iterdir()):
             own_bricks[0].parent.rmdir()
@@ -217,6 +261,8 @@ class _Restore:
     _show: ShowProgress
     _audit: AuditRestorer
     _sources: list[KeySource]
+    _progress: RestoreProgress
+    resumed: int = 0  # segments that an earlier attempt wrote
     review: list[str] = attrs.Factory(list)
     _done: int = 0
     _directories: dict[int, DataDirectory] = attrs.Factory(dict)  # by group
@@ -230,16 +276,17 @@ class _Restore:
                 seals = LaterSeals(stack.enter_context(scratch_database(encrypted=self._decoder.key is not None)))
                 self._create_stores(stack)
                 entries = self._load_rows(self._repository.entries(manifest))
+                with closing(SqliteStore.open(self._data_dir.store, self._identity.volume)) as store:
+                    self._authorize(State(store), emergency)  # before any file data is written
+                self._open_bricks(stack)
+                for directory in self._directories.values():
+                    self._load_segments(directory, entries)
                 with self._opened(ROOT_GROUP, manifest.log_index) as state:
-                    self._authorize(state, emergency)  # before any file data is written
-                    self._create_bricks(stack)
-                    self._load_segments(state, entries)
                     self._convert_root(state, seals)
-                    self._record(self._authorize(state, emergency))  # a later backup may have revoked the grant
+                    self._authorize_again(state, emergency)
                     version = state.version
                 for group in manifest.groups:
                     with self._opened(group.id, group.log_index) as state:
-                        self._load_segments(state, entries)
                         self._convert_group(state, version)
                         seals.compare(state)
                 if next(entries, None) is not None:
@@ -259,9 +306,10 @@ class _Restore:
             directory.store.parent.mkdir(mode=0o700)
             SqliteStore.create(directory.store, self._identity.volume)
 
-    def _create_bricks(self, stack: ExitStack) -> None:
+    def _open_bricks(self, stack: ExitStack) -> None:
+        obtain = open_brick if self._progress.is_resumed else create_brick
         for location in self._identity.bricks:
-            brick = create_brick(self._data_dir.brick(location.path), self._identity.volume, location.id)
+            brick = obtain(self._data_dir.brick(location.path), self._identity.volume, location.id)
             self._bricks[location.id] = (stack.enter_context(closing(brick)), threading.Lock())
 
     @contextmanager
@@ -311,6 +359,15 @@ class _Restore:
     def _authorize(self, state: State, emergency: str) -> Event | None:
         detail = {"backup": self._manifest.id, "host": socket.gethostname()}
         return authorize_restore(state, os.geteuid(), SystemClock().now_ns() // 1_000_000, emergency, detail)
+
+    def _authorize_again(self, state: State, emergency: str) -> None:
+        """Record the access, unless a later backup has revoked the grant. No file data may then be left."""
+        try:
+            event = self._authorize(state, emergency)
+        except NotPermitted:
+            discard_plan(self._data_dir.path)
+            raise
+        self._record(event)
 
     def _record(self, event: Event | None) -> None:
         volume, node = self._identity.volume, self._identity.node
@@ -398,22 +455,50 @@ class _Restore:
     def _mismatch(self) -> CorruptStore:
         return CorruptStore(f"the objects of backup {self._manifest.id} do not match its segment table")
 
-    def _load_segments(self, state: State, entries: Iterator[Entry]) -> None:
-        def writes() -> Iterator[tuple[int, Callable[[], Segment | None]]]:
-            for segment in state.segments(b"S"):
+    def _load_segments(self, directory: DataDirectory, entries: Iterator[Entry]) -> None:
+        """Write the shards of one group, and update the records of its segments."""
+        survey = ShardSurvey({number: brick.path for number, (brick, _) in self._bricks.items()})
+
+        def writes() -> Iterator[tuple[int, Callable[[], tuple[Segment, bool]]]]:
+            for segment in _segments_in(file):
                 if (entry := next(entries, None)) is None or not self._matches(segment, entry):
                     raise self._mismatch()
-                yield entry.length, partial(self._write, segment, self._repository.reader(entry))
+                read = self._repository.reader(entry)  # a stream must advance in any case
+                if (kept := self._kept(segment, survey)) is not None:
+                    yield 0, partial(_unwritten, kept)
+                else:
+                    yield entry.length, partial(self._write, segment, read)
 
-        for changed in in_parallel(writes()):
-            if changed is not None:
-                state.store.put(keys.segment(changed.id), records.SEGMENT.encode(changed))
-            self._advance()
+        with (
+            closing(SqliteFile.open(directory.store, self._identity.volume)) as file,
+            closing(in_parallel(writes())) as results,
+        ):
+            batch: list[Row] = []
+            for segment, is_written in results:
+                if is_written:
+                    self._progress.add(segment)
+                batch.append((keys.segment(segment.id), records.SEGMENT.encode(segment)))
+                if len(batch) == _BATCH_SEGMENTS:
+                    file.write(batch, LogIndex(0))
+                    batch = []
+                self._advance()
+            file.write(batch, LogIndex(0))
+        self._progress.save()
 
-    def _write(self, segment: Segment, read: Callable[[], bytes]) -> Segment | None:
-        """Write a segment with the new volume's key and compression, and return its record if that has changed."""
+    def _kept(self, segment: Segment, survey: ShardSurvey) -> Segment | None:
+        """Return a segment's new record if an earlier attempt has written it, and its shards still exist."""
+        if (kept := self._progress.find(segment.id)) is None:
+            return None
+        if not all(survey.holds(brick, kept.id, index) for index, brick in enumerate(kept.bricks)):
+            self._progress.forget(kept.id)
+            return None
+        self.resumed += 1
+        return kept
+
+    def _write(self, segment: Segment, read: Callable[[], bytes]) -> tuple[Segment, bool]:
+        """Write a segment with the new volume's key and compression. Return its record, and whether it has shards."""
         if not (content := read()):
-            return None  # its record stays without shards, so its files give EIO and never zeros
+            return _unwritten(segment)  # its record stays without shards, so its files give EIO and never zeros
         data, codec = self._decoder.data(segment, content), self._codec
         buffer = bytearray(stored_bytes_max(segment.length) + PAYLOAD_SLACK)
         transform = codec.encode(data, secrets.token_bytes(SALT_BYTES), buffer) if codec.is_active else None
@@ -424,6 +509,18 @@ class _Restore:
         for index, (number, shard) in enumerate(zip(segment.bricks, image.shards, strict=True)):
             brick, writing = self._bricks[number]
             with writing:
+                if self._progress.is_resumed:
+                    brick.remove_shard(segment.id, ShardIndex(index))
                 brick.write_shard(segment.id, ShardIndex(index), shard)
-        written = replace(segment, descriptor=image.digest).transformed(transform, segment.length)
-        return None if written == segment else written
+        return replace(segment, descriptor=image.digest).transformed(transform, segment.length), True
+
+
+def _unwritten(segment: Segment) -> tuple[Segment, bool]:
+    return segment, False
+
+
+def _segments_in(file: SqliteFile) -> Iterator[Segment]:
+    start, end = keys.table(b"S")
+    while rows := file.page(start, end, _BATCH_SEGMENTS, reverse=False):
+        yield from (records.SEGMENT.decode(value) for _, value in rows)
+        start = rows[-1][0] + b"\0"

@@ -188,6 +188,7 @@ class BackupRestoreReport(Report, frozen=True, kw_only=True):
     omitted: tuple[str, ...] = ()  # secrets and audit logs that the backup lacks
     review: tuple[str, ...] = ()  # what is suspended, and the protections that are newer than the backup
     warnings: tuple[str, ...]
+    resumed_segments: int = 0  # that an interrupted restore had written
     unreadable_segments: int = 0  # that the volume could not supply
     damaged_files: tuple[str, ...] = ()  # up to 100 of those with data in them
 

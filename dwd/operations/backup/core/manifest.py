@@ -16,12 +16,13 @@ from dwd.model.region import REGIONS_MAX
 from dwd.model.units import MIB
 from dwd.operations.backup.core.objects import INDEX_BYTES_MAX, Entry, Kind
 
-FORMAT: Final = 5  # of a backup that lacks unreadable segments
+FORMAT: Final = 6  # of a backup with indexes of indexes
+INCOMPLETE_FORMAT: Final = 5  # of a backup that lacks unreadable segments
 GROUPS_FORMAT: Final = 4  # of a volume with several groups
 SEALED_FORMAT: Final = 3  # of an encrypted backup of an unencrypted volume
 ENCODED_FORMAT: Final = 2  # of a volume with encryption or compression
 PLAIN_FORMAT: Final = 1  # of a volume without encryption and compression
-MANIFEST_BYTES_MAX: Final = 32 * MIB  # enough for 100 million objects
+MANIFEST_BYTES_MAX: Final = 32 * MIB
 BACKUP_ID: Final = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{6}Z")
 
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
@@ -67,6 +68,7 @@ class Manifest(_Versioned, frozen=True, kw_only=True, omit_defaults=True):
     last_region: Annotated[int, msgspec.Meta(ge=0, le=REGIONS_MAX)] = 0  # the highest region id that was ever used
     groups: tuple[GroupRows, ...] = ()
     unreadable_segments: _Count = 0  # each is listed as an empty object
+    index_levels: Annotated[int, msgspec.Meta(ge=0, le=8)] = 0  # of indexes that list indexes
 
     def __post_init__(self) -> None:
         """Check the order of the groups."""

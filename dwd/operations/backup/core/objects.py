@@ -164,11 +164,12 @@ def ends_index(entry: Entry, count: int) -> bool:
     return int.from_bytes(entry.digest[-2:]) % _INDEX_ENTRIES == 0 or count >= _INDEX_ENTRIES_MAX
 
 
-def decode_index(content: bytes) -> list[Entry]:
+def decode_index(content: bytes, *, of_indexes: bool = False) -> list[Entry]:
     """Decode an index. Raises CorruptStore."""
     if len(content) % _ENTRY.size:
         raise CorruptStore("an index of the backup ends within an entry")
     fields = list(_ENTRY.iter_unpack(content))
-    if any(kind not in {Kind.ROWS, Kind.SEGMENT} or length > CONTENT_BYTES_MAX for kind, _, length in fields):
+    kinds, limit = ({Kind.INDEX}, INDEX_BYTES_MAX) if of_indexes else ({Kind.ROWS, Kind.SEGMENT}, CONTENT_BYTES_MAX)
+    if any(kind not in kinds or length > limit for kind, _, length in fields):
         raise CorruptStore("an index of the backup has an entry of unknown type or excessive length")
     return [Entry(Kind(kind), digest, length) for kind, digest, length in fields]

@@ -17,7 +17,8 @@ from dwd.statemachine.schema.state import State
 _CLUSTER_TABLES: Final = b"ACGKNUYZd"  # CA, scrub, garbage, bricks, nodes, tokens, epochs and documents
 _SESSION_TABLES: Final = b"MQ4fks"  # sessions, outcomes, journal marks, locks and leases
 _REGION_TABLES: Final = b"FHRWahlmnpwxy"  # table L holds references to segments, so release_leftovers() removes it
-_OMITTED: Final = frozenset(_CLUSTER_TABLES + _SESSION_TABLES + _REGION_TABLES)
+_DERIVED_TABLES: Final = b"89"  # the daemon rebuilds them from table S
+_OMITTED: Final = frozenset(_DERIVED_TABLES + _CLUSTER_TABLES + _SESSION_TABLES + _REGION_TABLES)
 
 
 def is_backed_up(key: bytes) -> bool:

@@ -9,7 +9,7 @@ from dwd.model.escaping import shown_name
 from dwd.model.ids import ROOT
 from dwd.operations.backup.core.manifest import Manifest
 from dwd.operations.backup.core.objects import UNREADABLE
-from dwd.operations.backup.io.bounded import scratch_database
+from dwd.operations.backup.io.bounded import DigestSet, scratch_database
 from dwd.operations.backup.io.decryption import BackupDecoder
 from dwd.operations.backup.io.repository import Repository
 from dwd.statemachine.schema import keys, records
@@ -23,15 +23,18 @@ def affected_files(
 ) -> list[str]:
     """Return the paths of up to 100 such files. Raises CorruptStore or UNDECODABLE if the metadata is damaged too."""
     rows = decoder.all_rows(repository, manifest)
-    segments = {segment.id for segment, entry in decoder.segments(repository, manifest) if entry.digest in damaged}
     files: set[int] = set()
     with scratch_database(encrypted=decoder.key is not None) as database:
+        segments = DigestSet(database)
+        for segment, entry in decoder.segments(repository, manifest):
+            if entry.digest in damaged:
+                segments.add(b"%d" % segment.id)
         database.execute("CREATE TABLE names (number BLOB PRIMARY KEY, parent BLOB, name BLOB) WITHOUT ROWID")
         for key, value in takewhile(lambda row: (manifest.groups or row[0] < b"F") and len(files) < _FILES_MAX, rows):
             if key[:1] == b"D":
                 row = (b"%d" % records.ENTRY.decode(value).number, b"%d" % keys.number_of(key), keys.entry_name(key))
                 database.execute("INSERT OR IGNORE INTO names VALUES (?, ?, ?)", row)
-            elif key[:1] == b"E" and records.EXTENT.decode(value).segment in segments:
+            elif key[:1] == b"E" and b"%d" % records.EXTENT.decode(value).segment in segments:
                 files.add(keys.number_of(key))
         return sorted(_path(database, number) for number in files)
 

@@ -4,7 +4,7 @@ import secrets
 import sqlite3
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -74,7 +74,7 @@ class DigestSet:
         return self._run(self._select, (digest,)).fetchone() is not None
 
 
-def in_parallel(jobs: Iterable[tuple[int, Callable[[], T]]]) -> Iterator[T]:
+def in_parallel(jobs: Iterable[tuple[int, Callable[[], T]]]) -> Generator[T, None, None]:
     """Run jobs in threads and yield their results in order. Each job comes with the number of bytes that it handles."""
     pending: deque[tuple[int, Future[T]]] = deque()
     total = 0

@@ -1,5 +1,6 @@
 """Random access to the files of a backup. Its rows are in key order, so a binary search finds the chunks to read."""
 
+import sqlite3
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from functools import lru_cache
@@ -29,7 +30,9 @@ _AFTER_ALL: Final = b"\xff"
 class BackupContents:
     """A backup that is not a stream. Methods raise CorruptStore, UNDECODABLE and the errors of the target."""
 
-    def __init__(self, repository: Repository, manifest: Manifest, decoder: BackupDecoder) -> None:
+    def __init__(
+        self, repository: Repository, manifest: Manifest, decoder: BackupDecoder, scratch: sqlite3.Connection
+    ) -> None:
         self._repository, self._manifest, self._decoder = repository, manifest, decoder
         self.read_bytes = 0
         self._chunks: dict[int, list[Entry]] = {}  # by group
@@ -38,7 +41,7 @@ class BackupContents:
         ):
             self._chunks.setdefault(manifest.group_at(position), []).append(entry)
         self._first_keys: dict[Entry, bytes] = {}
-        self._objects: dict[SegmentId, Entry] = {}
+        self._scratch, self._has_objects = scratch, False
         self._rows = lru_cache(_CACHED_CHUNKS)(lambda entry: decoder.rows(self._read(entry)))
         self.segment = lru_cache(_CACHED_SEGMENTS)(self._segment)
         self._partitions = PartitionTable(self.rows(*keys.table(b"e")) if manifest.groups else ()).by_id
@@ -103,8 +106,15 @@ class BackupContents:
         """Return a segment's object. Unless its digest names it, its position among the segments does."""
         if not (self._decoder.seals_segments or self._manifest.unreadable_segments):
             return Entry(Kind.SEGMENT, segment.digest, segment.stored_length)
-        if not self._objects:
+        if not self._has_objects:
             rows = (row for group in self._chunks for row in self.rows(*keys.table(b"S"), group))
             entries = (entry for entry in self._repository.entries(self._manifest) if entry.kind is Kind.SEGMENT)
-            self._objects = dict(zip((SegmentId(keys.number_of(key)) for key, _ in rows), entries, strict=False))
-        return self._objects.get(segment.id, UNREADABLE)
+            objects = ((key, entry.digest, entry.length) for (key, _), entry in zip(rows, entries, strict=False))
+            self._scratch.execute(
+                "CREATE TABLE IF NOT EXISTS objects (segment PRIMARY KEY, digest, length) WITHOUT ROWID"
+            )
+            self._scratch.executemany("REPLACE INTO objects VALUES (?, ?, ?)", objects)
+            self._has_objects = True
+        query = "SELECT digest, length FROM objects WHERE segment = ?"
+        row = self._scratch.execute(query, (keys.segment(segment.id),)).fetchone()
+        return UNREADABLE if row is None else Entry(Kind.SEGMENT, *row)

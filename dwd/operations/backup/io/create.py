@@ -5,9 +5,10 @@ An interrupted run leaves only complete objects, which the next run reuses.
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from itertools import chain, islice
+from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 import attrs
@@ -16,13 +17,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from dwd.codec.encryption import SecretKey
 from dwd.codec.merkle_tree import MerkleTree
 from dwd.codec.volume_identity import VolumeIdentity
-from dwd.model.errors import BadConfig, DwError, ObjectArchived, VolumeMismatch
+from dwd.model.errors import BadConfig, DwError, Fault, ObjectArchived, VolumeMismatch
 from dwd.model.ids import LogIndex, SegmentId
 from dwd.model.units import NS_PER_S
 from dwd.operations.backup.core.manifest import (
     ENCODED_FORMAT,
     FORMAT,
     GROUPS_FORMAT,
+    INCOMPLETE_FORMAT,
+    MANIFEST_BYTES_MAX,
     PLAIN_FORMAT,
     SEALED_FORMAT,
     GroupRows,
@@ -52,6 +55,7 @@ from dwd.operations.backup.io.bounded import DigestSet, in_parallel, scratch_dat
 from dwd.operations.backup.io.decryption import BackupDecoder
 from dwd.operations.backup.io.encryption import BackupKey, SealedSegments
 from dwd.operations.backup.io.repository import UNUSABLE, Repository, ShowProgress, digest_of, mark_name
+from dwd.operations.backup.io.sealing_journal import SealingJournal
 from dwd.statemachine.namespace.partitions import own_inodes
 from dwd.statemachine.schema import region_rows
 from dwd.statemachine.schema.state import State
@@ -60,6 +64,9 @@ from dwd.wire.admin.protocol import Progress
 
 _OMITTED_MAX: Final = 50  # descriptions in a report; the rest are counted
 _OMITTED_CHARACTERS_MAX: Final = 300
+_INDEXES_MAX: Final = 4096  # in a manifest; more are listed in indexes of indexes
+_LEVELS_VERSION: Final = 8  # a volume below it may return to a release that cannot read those
+_FLAT_INDEXES_MAX: Final = 350_000  # so its backups have them only if the manifest would otherwise be too large
 _Upload: TypeAlias = tuple[int, Callable[[], int]]  # the content's length, and a job that returns the bytes sent
 
 
@@ -76,6 +83,7 @@ class Checkpoint:
     backup_key: BackupKey | None = None  # only for a volume without a key
     call: CallDaemon | None = None  # reads the audit logs; a drill's copy has none
     groups: Iterable[tuple[State, LogIndex]] = ()  # the other groups; each is closed when the next is requested
+    journal: Path | None = None  # with `backup_key`: lets the next run skip what this one has sent
 
 
 class _Segment(NamedTuple):
@@ -119,24 +127,27 @@ class _Uploader:
     checkpoint: Checkpoint
     present: DigestSet
     archived: DigestSet  # those in the target that this backup has not referred to yet
-    marked: set[bytes]
+    marked: DigestSet
     sealed: SealedSegments
+    journal: SealingJournal
     database: sqlite3.Connection
     groups: list[GroupRows] = attrs.field(factory=list)
     inodes: int = 0
     data_bytes: int = 0
     omitted: list[str] = attrs.field(factory=list)
     tree: MerkleTree = attrs.field(factory=MerkleTree)
-    indexes: list[Entry] = attrs.field(factory=list)
+    index_levels: int = 0
     objects: int = 0
     archived_objects: int = 0
     unreadable_segments: int = 0
+    _index_count: int = 0  # of the highest level
     _index: list[bytes] = attrs.field(factory=list)
 
     def uploads(self) -> Iterator[_Upload]:
         """List every object in the indexes, and yield the uploads of those that the target lacks."""
         backup_key, call = self.checkpoint.backup_key, self.checkpoint.call
         self.database.execute("CREATE TABLE segments (id INTEGER, digest BLOB, stored_length INTEGER)")
+        self.database.execute("CREATE TABLE indexes (level INTEGER, digest BLOB, length INTEGER)")
         yield from self._row_uploads(
             self.checkpoint.state, () if call is None else audit_rows(call, self.omitted.append)
         )
@@ -147,6 +158,19 @@ class _Uploader:
         while batch := list(islice(segments, SEGMENTS_PER_REQUEST)):
             yield from self._segment_uploads(batch, None if backup_key is None else backup_key.key)
         yield from self._end_index()
+        while self._index_count > (
+            _INDEXES_MAX if self.checkpoint.state.version >= _LEVELS_VERSION else _FLAT_INDEXES_MAX
+        ):
+            below = self.indexes()
+            self.index_levels, self._index_count = self.index_levels + 1, 0
+            for entry in below:
+                yield from self._add_to_index(entry)
+            yield from self._end_index()
+
+    def indexes(self) -> Iterator[Entry]:
+        """Return the indexes of the highest level."""
+        query = "SELECT digest, length FROM indexes WHERE level = ? ORDER BY rowid"
+        return (Entry(Kind.INDEX, *row) for row in self.database.execute(query, (self.index_levels,)))
 
     def _row_uploads(self, state: State, following: Iterable[Row] = ()) -> Iterator[_Upload]:
         """List one group's rows, and note its segments."""
@@ -173,22 +197,29 @@ class _Uploader:
         for segment, (entry, sealed) in zip(absent, in_parallel(jobs), strict=True):
             entries[segment.id] = entry
             self.unreadable_segments += entry == UNREADABLE
+            self.journal.add(segment.digest, entry)
             yield from self._if_absent(entry, sealed)
         for segment in batch:
             yield from self._list(entries[segment.id])
 
     def _list(self, entry: Entry) -> Iterator[_Upload]:
         self.objects += 1
+        self.tree.add(entry.encode())
+        return self._add_to_index(entry)
+
+    def _add_to_index(self, entry: Entry) -> Iterator[_Upload]:
         self._index.append(entry.encode())
-        self.tree.add(self._index[-1])
         if ends_index(entry, len(self._index)):
             yield from self._end_index()
 
     def _end_index(self) -> Iterator[_Upload]:
         if content := b"".join(self._index):
-            self._index = []
-            self.indexes.append(Entry.of(Kind.INDEX, content))
-            yield from self._if_absent(self.indexes[-1], content)
+            self._index, index = [], Entry.of(Kind.INDEX, content)
+            self._index_count += 1
+            self.database.execute(
+                "INSERT INTO indexes VALUES (?, ?, ?)", (self.index_levels, index.digest, index.length)
+            )
+            yield from self._if_absent(index, content)
 
     def _is_absent(self, entry: Entry) -> bool:
         """Note that the backup refers to an object, and return whether it must be sent."""
@@ -197,12 +228,12 @@ class _Uploader:
 
     def _if_absent(self, entry: Entry, content: bytes) -> Iterator[_Upload]:
         if self._is_absent(entry):
-            yield len(content), partial(self._put, entry, content)
+            yield len(content), partial(self._put, entry, content, is_marked=entry.digest in self.marked)
 
-    def _put(self, entry: Entry, content: bytes) -> int:
+    def _put(self, entry: Entry, content: bytes, *, is_marked: bool) -> int:
         stored = encode_object(content)
         self.repository.target.put(entry.name, stored)
-        if entry.digest in self.marked:
+        if is_marked:
             self.repository.target.sync()  # the mark must outlast the damaged object
             with suppress(DwError):  # without permission to delete, the object is sent again each time
                 self.repository.target.delete([mark_name(entry.digest)])
@@ -251,8 +282,10 @@ def _summarized(omitted: Sequence[str]) -> tuple[str, ...]:
 
 
 def _oldest_format(uploader: _Uploader) -> int:
+    if uploader.index_levels:
+        return FORMAT
     if uploader.unreadable_segments or uploader.groups:
-        return FORMAT if uploader.unreadable_segments else GROUPS_FORMAT
+        return INCOMPLETE_FORMAT if uploader.unreadable_segments else GROUPS_FORMAT
     checkpoint = uploader.checkpoint
     is_encoded = checkpoint.identity.key or checkpoint.identity.compresses
     return SEALED_FORMAT if checkpoint.backup_key else ENCODED_FORMAT if is_encoded else PLAIN_FORMAT
@@ -277,7 +310,8 @@ def _manifest(uploader: _Uploader, signer: str) -> Manifest:
         objects=uploader.objects,
         merkle_root=uploader.tree.root().hex(),
         public_key=signer,
-        indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes),
+        indexes=tuple((index.digest.hex(), index.length) for index in uploader.indexes()),
+        index_levels=uploader.index_levels,
         key=backup_key.wrapped if backup_key else checkpoint.identity.key,
         last_region=max((region.id for region in region_rows.regions(state)), default=0),
         seals_segments=backup_key is not None,
@@ -293,11 +327,15 @@ def write_backup(
     target, state = repository.target, checkpoint.state
     check_complete(state)
     backup_key, signer = checkpoint.backup_key, key.public_key().public_bytes_raw().hex()
-    with scratch_database() as database:
-        present, archived = DigestSet(database), DigestSet(database, "archived")
+    journal = SealingJournal(checkpoint.journal, backup_key.key if backup_key else None)
+    with scratch_database() as database, closing(journal):
+        present, archived, marked = (DigestSet(database, name) for name in ("present", "archived", "marked"))
         uploader = _Uploader(
-            repository, checkpoint, present, archived, set(repository.marked()), SealedSegments(database), database
+            repository, checkpoint, present, archived, marked, SealedSegments(database), journal, database
         )
+        for damaged in repository.marked():
+            marked.add(damaged)
+        journal.open(uploader.sealed.add)
         warnings = _continue_encryption(repository, backup_key, signer, uploader.sealed)
         for name, is_archived in () if full else target.inventory("objects"):
             if (digest := digest_of(name)) and digest not in uploader.marked:
@@ -308,8 +346,9 @@ def write_backup(
         for size in in_parallel(uploader.uploads()):
             sent_objects, sent_bytes = sent_objects + 1, sent_bytes + size
             show(Progress(sent_bytes, 0, "bytes", "sent"))
-    manifest = _manifest(uploader, signer)
-    stored = encode_manifest(manifest)
+        manifest = _manifest(uploader, signer)
+    if len(stored := encode_manifest(manifest)) > MANIFEST_BYTES_MAX:
+        raise Fault(f"the manifest has {len(stored)} bytes, but only {MANIFEST_BYTES_MAX} could be read again")
     target.put(signature_name(manifest.id), key.sign(stored))
     target.sync()
     warnings += check_volume(repository, checkpoint.identity)
@@ -321,6 +360,7 @@ def write_backup(
     target.check_lock()
     target.put(manifest_name(manifest.id), stored)
     target.sync()
+    journal.remove()
     decoder = BackupDecoder(backup_key.key if backup_key else checkpoint.key)
     return BackupCreateReport(
         id=manifest.id,
@@ -336,5 +376,5 @@ def write_backup(
         omitted=manifest.omitted,
         unreadable_segments=manifest.unreadable_segments,
         damaged_files=damaged_files(repository, manifest, decoder),
-        warnings=(*warnings, *incompleteness(manifest)),
+        warnings=(*warnings, *journal.warnings, *incompleteness(manifest)),
     )

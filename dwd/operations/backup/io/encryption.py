@@ -54,7 +54,11 @@ class SealedSegments:
         """Read the metadata of a trusted backup. Raises CorruptStore, and the errors of the target."""
         for segment, entry in BackupDecoder(key).segments(repository, manifest):
             if entry != UNREADABLE:
-                self._run("INSERT OR IGNORE INTO sealed VALUES (?, ?, ?)", (segment.digest, entry.digest, entry.length))
+                self.add(segment.digest, entry)
+
+    def add(self, digest: bytes, entry: Entry) -> None:
+        """Note the object of a segment."""
+        self._run("INSERT OR IGNORE INTO sealed VALUES (?, ?, ?)", (digest, entry.digest, entry.length))
 
     def find(self, digest: bytes) -> Entry | None:
         """Return the object of a segment, if it is known."""

@@ -157,15 +157,24 @@ class Repository:
         return partial(verified, entry, self.fetch(entry)) if self.target.is_stream else partial(self.read, entry)
 
     def indexes(self, manifest: Manifest) -> Iterator[tuple[Entry, list[Entry]]]:
-        """Yield each index with its entries, and finally check the Merkle root. Raises CorruptStore."""
+        """Yield each index with its entries, and finally check the Merkle root. Raises CorruptStore.
+
+        An index of indexes precedes them, and is yielded without entries.
+        """
         tree = MerkleTree()
-        for index in manifest.index_entries():
-            entries = decode_index(self.read(index))
+        for index, entries in self._walk(manifest.index_entries(), manifest.index_levels):
             for entry in entries:
                 tree.add(entry.encode())
             yield index, entries
         if tree.root().hex() != manifest.merkle_root:
             raise CorruptStore(f"the objects of backup {manifest.id} do not match its Merkle root")
+
+    def _walk(self, indexes: list[Entry], levels: int) -> Iterator[tuple[Entry, list[Entry]]]:
+        for index in indexes:
+            entries = decode_index(self.read(index), of_indexes=levels > 0)
+            yield index, [] if levels else entries
+            if levels:
+                yield from self._walk(entries, levels - 1)
 
     def entries(self, manifest: Manifest) -> Iterator[Entry]:
         """Yield the entries of all indexes. Raises as indexes()."""
