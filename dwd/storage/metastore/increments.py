@@ -48,9 +48,9 @@ _TRUSTED_MAX: Final = 1024  # beyond this, the least recently used part is forgo
 _log = logging.getLogger("dwd.metastore")
 
 
-def are_independent(one: Chain, other: Chain) -> bool:
+def are_independent(chain: Chain, other: Chain) -> bool:
     """Return whether two chains share no file."""
-    return one[:1] != other[:1]
+    return chain[:1] != other[:1]
 
 
 def kept_parts(chain: Chain, position: int, size: int, is_listed: Callable[[bytes], bool]) -> Chain:
