@@ -9,7 +9,7 @@ _ARGUMENTS: Final[Mapping[str, tuple[str, ...]]] = {
     "status": ("", "--data /var/lib/dwfs --json"),
     "statistics": ("log",),
     "config check": ("--data /var/lib/dwfs",),
-    "fsck": ("--metadata-only",),
+    "fsck": ("--metadata-only", "--resume"),
     "brick add": ("/disk7/dw --weight 2",),
     "brick drain": ("3 --wait",),
     "brick replace": ("3 /disk8/dw --wait",),

@@ -15,6 +15,7 @@ from dwd.cluster.users import Users
 from dwd.cluster.voter_choice import VOTERS_MAX
 from dwd.daemon.dormancy import Dormancy
 from dwd.daemon.operator_files import mute_file
+from dwd.daemon.recovery.fsck_files import FsckFiles
 from dwd.daemon.wiring.file_services import FileServices
 from dwd.daemon.wiring.geo import GeoServices
 from dwd.daemon.wiring.hooks import Hooks
@@ -52,7 +53,6 @@ from dwd.storage.maintenance.placement_reports import PlacementReports
 from dwd.storage.maintenance.protection import ProtectionOperations
 from dwd.storage.maintenance.read_levels import ReadLevelOperations
 from dwd.storage.metadata.read_views import ReadViews
-from dwd.storage.metastore.sqlite_snapshot import open_snapshot
 from dwd.system.host.version import program_version
 from dwd.system.host.wall_clock import SystemClock
 from dwd.wire.health import Symptom
@@ -120,7 +120,7 @@ def build_admin(
     metadata, segments, consensus = file_services.metadata, file_services.segments, resources.consensus
     throttle, healer, rebalancer = maintenance.throttle, maintenance.healer, maintenance.rebalancer
     scrubber, store = maintenance.scrubber, resources.opened.store
-    snapshot = partial(open_snapshot, data_dir.store)
+    fsck_files = FsckFiles(data_dir.store, identity.volume)
     registry = _registry(locations, hooks, file_services)
     rate = partial(eta.rate, throttle, healer)
     protection_operations = ProtectionOperations(registry, maintenance.converter, views, identity.protection, rate)
@@ -132,7 +132,16 @@ def build_admin(
     health = _health(resources, symptoms)
     return AdminServices(
         status_service=status_service,
-        fsck=Fsck(consensus, metadata, segments, maintenance.garbage, store, snapshot, maintenance.mirroring.verify),
+        fsck=Fsck(
+            consensus,
+            metadata,
+            segments,
+            maintenance.garbage,
+            store,
+            fsck_files,
+            maintenance.mirroring.verify,
+            SystemClock(),
+        ),
         bricks=BrickOperations(registry, rebalancer, views, rate, lambda: resources.opened.wal.counting, measure_space),
         brick_replacer=BrickReplacer(registry, rebalancer, healer, views, measure_space, rate),
         placement_reports=PlacementReports(registry, healer, views, rate, cluster.nodes.spare_voters),

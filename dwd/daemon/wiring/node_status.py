@@ -3,6 +3,9 @@
 import os
 from collections.abc import Iterator
 from time import monotonic
+from typing import cast
+
+import msgspec
 
 from dwd.daemon.feature import Feature
 from dwd.model.caller import CALLER
@@ -12,9 +15,10 @@ from dwd.monitoring.collector import MetricsCollector
 from dwd.monitoring.data_risks import DataRisks
 from dwd.monitoring.locks import list_locks
 from dwd.monitoring.sources import MonitoringSource
-from dwd.servers.admin.server import bind
+from dwd.servers.admin.server import BoundAdminCommand, ShowProgress, bind
 from dwd.servers.admin.services import AdminServices
 from dwd.servers.web.logins import TOKEN_S
+from dwd.storage.maintenance.fsck import Fsck
 from dwd.system.host.version import program_version
 from dwd.system.runtime.background import task_readings, task_symptoms
 from dwd.system.runtime.delays import DELAYS
@@ -26,6 +30,7 @@ from dwd.wire.admin.locks import LOCK_LS, LocksReport
 from dwd.wire.admin.overview import UiReport
 from dwd.wire.admin.protocol import ADMIN_PROTOCOL
 from dwd.wire.admin.reports import (
+    FsckReport,
     StopReport,
     VersionReport,
 )
@@ -69,7 +74,7 @@ def _reports(services: AdminServices, risks: DataRisks) -> Feature:
         commands=(
             bind(registry.STATUS, lambda _, __: status.current_status()),
             bind(registry.STATISTICS, lambda request, _: status.statistics(request.component)),
-            bind(registry.FSCK, lambda request, show: services.fsck.run(show, read_bytes=not request.metadata_only)),
+            bind(registry.FSCK, services.fsck.run),
             bind(commands_health.HEALTH, report),
             bind(commands_health.HEALTH_DETAIL, detail),
             bind(commands_overview.TOP, lambda request, _: services.overview.report(request.since)),
@@ -122,3 +127,18 @@ async def _list_locks(services: AdminServices) -> LocksReport:
     metadata = services.status_service.metadata
     await metadata.refresh()
     return list_locks(metadata.state)
+
+
+def connect_check_ids(fsck: Fsck) -> Feature:
+    """Return the feature that gives fsck one id in all groups. It must follow the one that runs fsck in them."""
+
+    def wrap(inner: BoundAdminCommand) -> BoundAdminCommand:
+        async def check(request: registry.FsckRequest, show: ShowProgress) -> FsckReport:
+            async def perform(named: registry.FsckRequest) -> FsckReport:
+                return cast("FsckReport", await inner.perform(msgspec.Raw(msgspec.msgpack.encode(named)), show))
+
+            return await fsck.across_groups(request, perform)
+
+        return bind(registry.FSCK, check) if inner.definition is registry.FSCK else inner
+
+    return Feature(wrap=wrap)

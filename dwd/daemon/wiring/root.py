@@ -191,6 +191,7 @@ def connect(resources: NodeResources, hooks: Hooks, ownership: Ownership | None)
             )
         ),
         *users_wiring.connect(peering, files, users, admin.rejections, trail, enroll, routing),
+        node_status.connect_check_ids(admin.fsck),  # after the users, whose features include the routing
         backup.connect_suspended(locations, metadata, users, trail),
         alerts.connect(data_dir, locations, resources.key, peering, consensus, metadata, segments, mounts, admin),
         cve.connect(data_dir),

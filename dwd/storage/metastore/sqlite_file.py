@@ -260,7 +260,7 @@ class SqliteFile:
     def check(self) -> list[str]:
         """Read the whole file and return any problems in SQLite's structure or in the rows. Blocks."""
         try:
-            with closing(_connect(self._path, self._volume, "ro", _READER_CACHE)) as connection:
+            with pinning(self._path), closing(_connect(self._path, self._volume, "ro", _READER_CACHE)) as connection:
                 verdict = [
                     line.decode(errors="backslashreplace") for (line,) in connection.execute("PRAGMA quick_check")
                 ]

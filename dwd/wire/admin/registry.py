@@ -89,10 +89,12 @@ class ConfigCheckRequest(Request, frozen=True, kw_only=True):
     """Arguments of `dwd config check`."""
 
 
-class FsckRequest(Request, frozen=True, kw_only=True):
-    """Arguments of `dwd fsck`."""
+class FsckRequest(Request, frozen=True, kw_only=True, omit_defaults=True):
+    """Arguments of `dwd fsck`. Defaults are not sent, because an older daemon refuses fields that it lacks."""
 
     metadata_only: Annotated[bool, option("check that every shard exists, but do not read its data")] = False
+    resume: Annotated[bool, option("continue the interrupted check on this node, if there is one")] = False
+    check_id: Annotated[str, option("keep the result under this id; with --resume, continue only that check")] = ""
 
 
 class VolumeShowRequest(Request, frozen=True, kw_only=True):

@@ -31,7 +31,7 @@ def scratch_database(*, encrypted: bool = False) -> Iterator[sqlite3.Connection]
             connection.execute("PRAGMA cache_size = -32768")
             yield connection
     except sql_errors() as error:
-        raise _unusable(error) from error
+        raise unusable_scratch(error) from error
 
 
 @contextmanager
@@ -39,7 +39,7 @@ def _encrypted_database() -> Iterator[sqlite3.Connection]:
     try:
         file = tempfile.NamedTemporaryFile(prefix="dwd-scratch-")  # noqa: SIM115 - closed below
     except OSError as error:
-        raise _unusable(error) from error
+        raise unusable_scratch(error) from error
     key = SecretKey(secrets.token_bytes(KEY_BYTES))
     with file, closing(connect(Path(file.name), "mode=rw", bytes(SALT_BYTES), key)) as connection:
         connection.execute("PRAGMA synchronous = OFF")
@@ -47,7 +47,8 @@ def _encrypted_database() -> Iterator[sqlite3.Connection]:
         yield connection
 
 
-def _unusable(error: Exception) -> Fault:
+def unusable_scratch(error: Exception) -> Fault:
+    """Return the error for a scratch database that has failed."""
     return Fault(f"cannot use a temporary file: {error}; set TMPDIR to a directory with free space")
 
 

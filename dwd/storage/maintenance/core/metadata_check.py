@@ -1,6 +1,6 @@
 """The metadata check of fsck, which verifies the consistency of an entire namespace.
 
-The state must not change during the check, so pass a snapshot. Memory use is about 100 bytes per inode and per segment.
+The state must not change during the check, so pass a snapshot. Its counters may overflow to a file.
 """
 
 from collections import Counter
@@ -22,6 +22,8 @@ from dwd.storage.maintenance.core.inode_counts import InodeCounts
 from dwd.storage.maintenance.core.retention_check import check_retention
 
 _REPORT_EVERY = 1024  # rows
+_DEFECTS_MAX = 1000  # further ones are only counted
+_LENGTHS_MAX = 65_536  # cached; all are then dropped
 
 
 @attrs.frozen
@@ -37,22 +39,24 @@ class Defect:
 class MetadataCheckResult:
     """The counts and defects collected by a metadata check."""
 
+    links: InodeCounts
+    children: InodeCounts
+    subdirectories: InodeCounts
+    allocated: InodeCounts
+    retention: InodeCounts  # flags
+    pins: InodeCounts
+    live: InodeCounts  # by segment
     inodes: int = 0
     entries: int = 0
     extents: int = 0
     segments: int = 0
     defects: list[Defect] = attrs.field(factory=list)
-    links: InodeCounts = attrs.field(factory=InodeCounts)
-    children: Counter[InodeNumber] = attrs.field(factory=Counter)
-    subdirectories: Counter[InodeNumber] = attrs.field(factory=Counter)
-    live: Counter[SegmentId] = attrs.field(factory=Counter)
+    unlisted: int = 0  # defects
     inline: Counter[InodeNumber] = attrs.field(factory=Counter)
     missing: Counter[InodeNumber] = attrs.field(factory=Counter)  # bytes that another region could not supply
-    allocated: InodeCounts = attrs.field(factory=InodeCounts)
     bricks: set[BrickId] = attrs.field(factory=set)
     unnamed: set[InodeNumber] = attrs.field(factory=set)
     quotas: Counter[tuple[int, str]] = attrs.field(factory=Counter)  # by id and field of QuotaRecord
-    retention: dict[InodeNumber, int] = attrs.field(factory=dict)  # the inodes with retention flags
     shared: int = 0  # total of table u
     lengths: dict[SegmentId, int] = attrs.field(factory=dict)  # segment lengths; -1: no record
     # The directories of frozen partitions, whose rows are hidden but still included in the counters.
@@ -60,10 +64,15 @@ class MetadataCheckResult:
 
     def found(self, code: str, subject: str, detail: str) -> None:
         """Record a defect."""
-        self.defects.append(Defect(code, subject, detail))
+        if len(self.defects) < _DEFECTS_MAX:
+            self.defects.append(Defect(code, subject, detail))
+        else:
+            self.unlisted += 1
 
 
-def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult:
+def survey(
+    state: State, progress: Callable[[int], None], new: Callable[[], InodeCounts] = InodeCounts
+) -> MetadataCheckResult:
     """Cross-check the rows of all tables. `progress` is called periodically with the number of rows checked."""
     table = state.partitions
     frozen = (
@@ -71,7 +80,9 @@ def survey(state: State, progress: Callable[[int], None]) -> MetadataCheckResult
         for partition_id in table.hidden
         if table.by_id[partition_id].residency is Residency.FROZEN
     )
-    result = MetadataCheckResult(frozen={partition.root for partition in frozen})
+    result = MetadataCheckResult(
+        new(), new(), new(), new(), new(), new(), new(), frozen={partition.root for partition in frozen}
+    )
     seen = 0
     steps = (_bricks, _entries, _extents, _missing, _held, _unnamed, _inodes, _segments, _policies, _conversions)
     for step in (*steps, _retention, _trash):
@@ -218,6 +229,8 @@ def _held(state: State, result: MetadataCheckResult) -> Iterator[None]:
 
 def _extent_fits(state: State, result: MetadataCheckResult, subject: str, number: SegmentId, end: int) -> None:
     if number not in result.lengths:  # a record lists up to 4096 ranges, so read it only once
+        if len(result.lengths) >= _LENGTHS_MAX:
+            result.lengths.clear()
         segment = state.find_segment(number)
         result.lengths[number] = -1 if segment is None else segment.length
     length = result.lengths[number]
@@ -277,7 +290,7 @@ def _trash(state: State, result: MetadataCheckResult) -> Iterator[None]:
 
 
 def _retention(state: State, result: MetadataCheckResult) -> Iterator[None]:
-    for defect in check_retention(state, result.retention):
+    for defect in check_retention(state, result.retention, result.pins):
         if defect is not None:
             result.found("wrong-retention", *defect)
         yield

@@ -4,7 +4,7 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 from dwd.model.ids import NO_BRICK, BrickId, SegmentId, segment_id
 from dwd.ports import DurableStore
@@ -18,19 +18,20 @@ from tests.unit.fixtures.storage_node import StorageNode, flip
 def _fsck(storage: StorageNode) -> Fsck:
     no_store = cast("DurableStore", None)
     log = cast("Consensus", storage.log)
-    return Fsck(log, storage.metadata, storage.segments, storage.garbage, no_store, storage.snapshot, AsyncMock())
+    return Fsck(log, storage.metadata, storage.segments, storage.garbage, no_store, Mock(), AsyncMock(), Mock())
 
 
 async def _verify(storage: StorageNode, findings: Findings, *, read_bytes: bool = True) -> tuple[int, int]:
     numbers = [segment.id for segment in storage.state.segments(b"S")]
-    return await _fsck(storage).verify_segments(numbers, findings, lambda _: None, read_bytes=read_bytes)
+    return await _fsck(storage).verify_segments(numbers, findings, lambda: None, read_bytes=read_bytes)
 
 
 async def _check(storage: StorageNode, *, read_bytes: bool = True) -> tuple[Findings, int]:
     """Check the records against the shard files, and the shard files against the records."""
     findings = Findings()
     shards, _ = await _verify(storage, findings, read_bytes=read_bytes)
-    await _fsck(storage).find_unreferenced(findings)
+    for brick in storage.segments.bricks:
+        await _fsck(storage).find_unreferenced(brick, findings)
     return findings, shards
 
 

@@ -7,7 +7,7 @@ there is enough free space.
 from functools import partial
 from pathlib import Path
 from typing import cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -64,8 +64,8 @@ async def test_fsck_does_not_report_a_segment_collected_after_its_survey(tmp_pat
     surveyed, findings = await storage.fill(2), Findings()
     await _compact_and_collect(storage, surveyed[0])
     log, store = cast("Consensus", storage.log), cast("DurableStore", None)
-    fsck = Fsck(log, storage.metadata, storage.segments, storage.garbage, store, storage.snapshot, AsyncMock())
-    assert await fsck.verify_segments(surveyed, findings, lambda _: None, read_bytes=True) == (6, LENGTH)
+    fsck = Fsck(log, storage.metadata, storage.segments, storage.garbage, store, Mock(), AsyncMock(), Mock())
+    assert await fsck.verify_segments(surveyed, findings, lambda: None, read_bytes=True) == (6, LENGTH)
     assert findings.total == 0
 
 
