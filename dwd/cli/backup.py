@@ -45,6 +45,11 @@ _REMEDIES: Final = {  # for codes whose usual remedy concerns a volume or a clus
     "Then run the backup again; it reuses what was already sent.",
     "volume-mismatch": "Use an empty directory or prefix.",
 }
+_FILL_REMEDIES: Final = {
+    "corrupt-store": "Run the command with an intact copy of the target.",
+    "no-space": "Add nodes or bricks, and repeat the command; it continues where it stopped.",
+    "volume-mismatch": "Give the target that `dwd backup restore` has read.",
+}
 
 
 def _path(shown: str) -> str:
@@ -114,6 +119,8 @@ def _restore_path(invocation: Invocation, request: commands.BackupRestoreRequest
 
     if not (request.path and request.to):
         raise Usage("give both --path, the file in the backup, and --to, the directory that receives it")
+    if request.metadata_only:
+        raise Usage("--path copies the data of files; omit --metadata-only")
     if request.bricks or request.brick or request.protection or request.compression:
         raise Usage("--path creates no volume; omit --bricks, --brick, --protection and --compression")
     source = source_of(request)
@@ -142,6 +149,17 @@ def _restore_volume(invocation: Invocation, request: commands.BackupRestoreReque
         signers=signers,
         show=invocation.show,
         emergency=request.emergency_access,
+        metadata_only=request.metadata_only,
+    )
+
+
+def _fill(invocation: Invocation) -> Report:
+    from dwd.cli.backup_fill import fill
+
+    request = msgspec.convert(invocation.request, commands.BackupFillRequest)
+    source = source_of(request)
+    return fill(
+        invocation.data, _path(request.target), [source] if source else remembered(invocation.data), invocation.show
     )
 
 
@@ -203,7 +221,8 @@ def _with_remedy(perform: Performer, invocation: Invocation) -> Report | Failed:
     except DwError as error:
         result = failed(error)
     if isinstance(result, Failed):
-        return msgspec.structs.replace(result, remedy=_REMEDIES.get(result.code, result.remedy))
+        remedies = _REMEDIES | (_FILL_REMEDIES if perform is _fill else {})
+        return msgspec.structs.replace(result, remedy=remedies.get(result.code, result.remedy))
     return result
 
 
@@ -214,6 +233,7 @@ PERFORMED_HERE: Final[Mapping[str, Performer]] = {
         (commands.BACKUP_LS, _list),
         (commands.BACKUP_VERIFY, _verify),
         (commands.BACKUP_RESTORE, _restore),
+        (commands.BACKUP_FILL, _fill),
         (commands.BACKUP_PRUNE, _prune),
         (commands.BACKUP_EXPORT, _export),
         (commands.BACKUP_KEY, _key),

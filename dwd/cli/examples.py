@@ -95,6 +95,7 @@ _ARGUMENTS: Final[Mapping[str, tuple[str, ...]]] = {
     "backup ls": ("/mnt/backups",),
     "backup verify": ("/mnt/backups --max-age 26h",),
     "backup restore": ("/mnt/backups --data /srv/new --key backup.pem", "/mnt/backups --path /projects/a.ods --to ."),
+    "backup fill": ("s3://backups/volume1",),
     "backup prune": ("/mnt/backups --keep-daily 14 --dry-run",),
     "backup export": ("/mnt/backups /mnt/usb/volume.tar",),
     "suspended resume": ("all --dry-run",),

@@ -10,6 +10,7 @@ import pytest
 
 from dwd.model.buckets import parse_s3_url
 from dwd.system.net.s3 import S3Bucket
+from tests.encryption.plaintext import new_key
 from tests.external.buckets import checkpoint, seals
 from tests.external.databases import kill_and_unmount, save
 from tests.harness.external import keys_below
@@ -142,3 +143,21 @@ def test_a_large_store_is_uploaded_and_recovered_as_increments(url, volumes):
     assert (len(sizes), max(sizes) < 50_000) == (2, True)
     assert new.request("recover", "--brick", url, "--yes")["outcome"] == "recovered"
     assert sorted(path.read_text() for path in new.mount().iterdir()) == list("abcde")
+
+
+def test_a_bucket_is_filled_from_an_encrypted_backup_in_another_prefix(url, volumes, tmp_path):
+    old, new, data, target = volumes(), volumes(), os.urandom(9 << 20), f"{url}-backups"
+    key = ("--key-file", str(new_key(tmp_path / "key")))
+    save(old.mount() / "file", data)
+    old.request("backup create", target, *key)
+    refused = new.request("backup restore", target, "--metadata-only", "--compression", "zstd", *key, check=False)
+    assert "omit --compression" in refused["error"]["message"]
+    new.request("backup restore", target, "--metadata-only", *key)
+    new.announce("segment")
+    new.mount()
+    new.request("brick add", url)
+    assert new.request("backup fill", target, check=False)["error"]["code"] == "wrong-key"
+    assert new.request("backup fill", target, *key)["filled_segments"] == len(keys_below(url, "shards/")) > 0
+    assert not list(new.data.glob("bricks/*/shards/*/*"))
+    assert (new.path / "file").read_bytes() == data
+    new.assert_fsck_clean()

@@ -40,6 +40,8 @@ _ELSEWHERE: Final = {
     "dwd.storage.metastore.change_journal.keys_since": "tests/unit/storage/metastore/test_increments.py",
     "dwd.storage.metastore.snapshot_files.SnapshotFiles._assembled": "tests/unit/storage/metastore/test_increments.py",
     "dwd.operations.backup.io.sealing_journal.SealingJournal.open": "authenticated records of a fixed size",
+    "dwd.wire.admin.backup_fill.FillRequest.objects": "hex digits that the request's decoder has checked",
+    "dwd.daemon.recovery.filling.GroupFiller._read": "the same",
     "dwfs.csi.codec.decode": "tests/csi/test_input.py",
     "dwfs.csi.rules.parse_parameters": "tests/csi/test_input.py",
     "dwfs.csi.volumes.Volumes._credentials": "msgspec, on a report of the daemon",

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 import attrs
+import msgspec
 from msgspec.structs import replace
 
 from dwd.codec.encryption import SALT_BYTES
@@ -33,12 +34,20 @@ from dwd.daemon.recovery.audit_copies import AuditRestorer
 from dwd.daemon.recovery.installation import group_identity
 from dwd.daemon.recovery.later_protections import LaterSeals, carry_back, undone_after
 from dwd.daemon.recovery.restore_progress import PROGRESS, RestoreProgress, discard_plan, saved_plan
-from dwd.daemon.unlocking import unlock, with_encoding
+from dwd.daemon.unlocking import check_location, unlock, use_key, with_encoding, wrap_now
 from dwd.ec.segment_image import build_shards
-from dwd.model.cluster_version import NEWEST, SECURITY
-from dwd.model.errors import CorruptStore, FormatTooNew, NotPermitted, ObjectArchived, VolumeMismatch, WrongKey
+from dwd.model.cluster_version import EXTERNAL_STORAGE, NEWEST, SECURITY
+from dwd.model.errors import (
+    BadConfig,
+    CorruptStore,
+    FormatTooNew,
+    NotPermitted,
+    ObjectArchived,
+    VolumeMismatch,
+    WrongKey,
+)
 from dwd.model.escaping import shown_name, shown_text
-from dwd.model.ids import ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
+from dwd.model.ids import NO_BRICK, ROOT, BrickId, LogIndex, NodeId, SessionId, ShardIndex, Term
 from dwd.model.limits import SHARDS_MAX
 from dwd.model.partition_ids import GROUPS, ROOT_GROUP, group_of_index
 from dwd.model.protection import Protection, parse_protection
@@ -55,6 +64,7 @@ from dwd.operations.backup.core.standalone import (
     reserve_region_ids,
     without_regions,
 )
+from dwd.operations.backup.core.unfilled import CURRENT, RESTORES, UnfinishedRestore
 from dwd.operations.backup.io.affected_files import damaged_files, incompleteness
 from dwd.operations.backup.io.bounded import in_parallel, scratch_database
 from dwd.operations.backup.io.decryption import BackupDecoder, unlock_backup
@@ -100,7 +110,7 @@ _BATCH_SEGMENTS: Final = 4096
 _STARTED_OVER: Final = "an interrupted restore was discarded, because it had another backup or other options"
 
 
-def restore(
+def restore(  # noqa: PLR0913 - keyword-only options
     location: str,
     options: ServeOptions,
     *,
@@ -108,12 +118,13 @@ def restore(
     signers: Signers = None,
     show: ShowProgress = no_progress,
     emergency: str = "",
+    metadata_only: bool = False,
 ) -> BackupRestoreReport:
     """Restore a backup (by default the latest) into the empty directory `options.data`. Blocks.
 
     The options for bricks and protection apply as they do for any new volume. A root key opens an encrypted backup,
     and encrypts the new volume under a new volume key. A failure leaves no volume behind, but keeps the shards for the
-    next attempt.
+    next attempt. With `metadata_only`, the segments keep their encoding and get no shards (ADR 82).
 
     Raises:
         NotPermitted: the files are protected, and the caller has neither a grant nor an `emergency` reason.
@@ -133,19 +144,27 @@ def restore(
         damaged = damaged_files(repository, manifest, decoder)
         if options.compresses is None:
             options = attrs.evolve(options, compresses=manifest.compresses)
+        if metadata_only:
+            _check_fillable(repository, manifest, options)
         with closing(DataDirectory.open(options.data)) as data_dir:
             _check_empty(data_dir.path)
             plan = _plan_of(manifest, options)
-            identity, notes = _begin(data_dir, manifest, options, plan)
+            identity, notes = (
+                _begin_unfilled(data_dir, manifest, options, decoder)
+                if metadata_only
+                else _begin(data_dir, manifest, options, plan)
+            )
             with (
                 _incomplete(data_dir, identity),
                 closing(RestoreProgress(data_dir.path, identity.volume, plan)) as progress,
             ):
                 audit = AuditRestorer(data_dir.path, identity.node, key_of(identity.volume))
-                writer = _Restore(repository, manifest, decoder, data_dir, identity, show, audit, sources, progress)
+                writer = _Restore(
+                    repository, manifest, decoder, data_dir, identity, show, audit, sources, progress, metadata_only
+                )
                 version = writer.run(emergency)
                 keep_choices(options)
-                remember(data_dir.path, options.key)
+                remember(data_dir.path, options.key if identity.key else None)
                 data_dir.put_identity(replace(identity, made=True, version=version))
     return BackupRestoreReport(
         id=manifest.id,
@@ -193,6 +212,33 @@ def _begin(
     default = _default_protection(manifest, options)
     identity = plan_volume(data_dir.path, options.bricks, options.brick_paths, options.protection, default)
     return with_encoding(identity, options), [] if earlier is None else [_STARTED_OVER]
+
+
+def _check_fillable(repository: Repository, manifest: Manifest, options: ServeOptions) -> None:
+    if repository.target.is_stream:
+        raise BadConfig("--metadata-only needs a directory or an s3:// URL; unpack the export with tar")
+    if options.compresses != manifest.compresses:
+        raise BadConfig("--metadata-only keeps the compression of the original; omit --compression")
+    if options.key is not None and manifest.key is None:
+        raise BadConfig("--metadata-only cannot encrypt an unencrypted volume; omit --key-file and --key-command")
+
+
+def _begin_unfilled(
+    data_dir: DataDirectory, manifest: Manifest, options: ServeOptions, decoder: BackupDecoder
+) -> tuple[VolumeIdentity, list[str]]:
+    """Like _begin(), for a volume with the original's key, whose protection need not fit on this node."""
+    protection = parse_protection(options.protection) if options.protection else _default_protection(manifest, options)
+    _remove_incomplete(data_dir, keeps_shards=False)
+    identity = plan_volume(data_dir.path, options.bricks, options.brick_paths, None, protection)
+    identity = replace(identity, compresses=manifest.compresses)
+    notes = ["the files have no data yet: start the daemon, add the other nodes, and run `dwd backup fill TARGET`"]
+    if decoder.seals_segments:
+        notes.append("the backup is encrypted, but this volume, like the original, is not")
+    elif decoder.key is not None and options.key is not None:
+        check_location(options.key, [options.data, *options.brick_paths])
+        identity = replace(identity, key=wrap_now(decoder.key, options.key.read()))
+        use_key(identity, decoder.key)
+    return identity, notes
 
 
 def _check_empty(data: Path) -> None:
@@ -262,6 +308,7 @@ class _Restore:
     _audit: AuditRestorer
     _sources: list[KeySource]
     _progress: RestoreProgress
+    _metadata_only: bool
     resumed: int = 0  # segments that an earlier attempt wrote
     review: list[str] = attrs.Factory(list)
     _done: int = 0
@@ -345,6 +392,13 @@ class _Restore:
         seals.compare(state)
         if self._codec.is_active and state.version < SECURITY:
             state.put_version(SECURITY)
+        if self._metadata_only:
+            if state.version < EXTERNAL_STORAGE:
+                state.put_version(EXTERNAL_STORAGE)  # for ReencodeSegment
+            awaited = msgspec.json.encode(UnfinishedRestore(self._manifest.id, self._manifest.merkle_root))
+            state.put(
+                keys.document(RESTORES, CURRENT), records.DOCUMENT.encode(records.DocumentRecord(state.index, awaited))
+            )
 
     def _convert_group(self, state: State, version: int) -> None:
         """Give a group its identity and the new bricks, so that it can read before the root group has reached it."""
@@ -442,8 +496,13 @@ class _Restore:
         wanted = self._identity.protection if segment.meant == original else segment.meant
         if wanted.k < 1 or wanted.m < 0 or wanted.width > SHARDS_MAX or segment.id <= 0:
             raise CorruptStore(f"backup {self._manifest.id} has an invalid segment record")
-        mode = placer.fitting(wanted)
-        bricks, fallback = tuple(placer.place(segment.id, mode)), None if mode == wanted else wanted
+        if self._metadata_only:  # a mode that did not fit the original need not fit its replacement
+            mode = segment.protection if segment.is_fallback and wanted == segment.meant else wanted
+            bricks = (NO_BRICK,) * mode.width
+        else:
+            mode = placer.fitting(wanted)
+            bricks = tuple(placer.place(segment.id, mode))
+        fallback = None if mode == wanted else wanted
         return records.SEGMENT.encode(replace(segment, protection=mode, bricks=bricks, wanted=fallback))
 
     def _matches(self, segment: Segment, entry: Entry) -> bool:
@@ -463,6 +522,9 @@ class _Restore:
             for segment in _segments_in(file):
                 if (entry := next(entries, None)) is None or not self._matches(segment, entry):
                     raise self._mismatch()
+                if self._metadata_only:
+                    self._advance()
+                    continue
                 read = self._repository.reader(entry)  # a stream must advance in any case
                 if (kept := self._kept(segment, survey)) is not None:
                     yield 0, partial(_unwritten, kept)

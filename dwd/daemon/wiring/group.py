@@ -9,6 +9,7 @@ from dwd.cluster.membership import Membership
 from dwd.daemon.recovery.bucket_checkpointing import BucketCheckpointer
 from dwd.daemon.startup import NodeStartup
 from dwd.daemon.wiring import (
+    backup_fill,
     bricks,
     buckets,
     checkpoints,
@@ -113,6 +114,7 @@ def connect(resources: NodeResources, hooks: Hooks, configuration: GroupConfigur
             shared.cut_source,
             checkpointers.take,
         ),
+        backup_fill.connect_group(consensus, metadata, segments, shared.maintenance),
         quotas.connect(metadata, views, mounts, files.files, shared.quota_monitor),
         retention.connect(peering, consensus, metadata, views, mounts, files.files),
         expiry.connect(shared.guarded_clock),

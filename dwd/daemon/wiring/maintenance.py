@@ -57,6 +57,7 @@ class MaintenanceServices:
     merger: SmallSegmentMerger
     ejector: Ejector
     mirroring: MirrorMaintainer
+    claims: SegmentLocks
 
     @property
     def leader_tasks(self) -> Sequence[Callable[[], Awaitable[None]]]:
@@ -130,4 +131,5 @@ def build_maintenance(
         converter=Converter(metadata, segments, compactor, throttle, partial(open_snapshot, resources.data_dir.store)),
         ejector=Ejector(metadata, resources.bricks, resources.identity.protection),
         mirroring=mirroring,
+        claims=claims,
     )

@@ -169,6 +169,7 @@ class BackupRestoreRequest(Request, frozen=True, kw_only=True):
     key_command: KeyCommand = None
     compression: Annotated[str | None, option("none or zstd (default: that of the original)")] = None
     emergency_access: Annotated[str, option("restore protected files without a grant, and record this reason")] = ""
+    metadata_only: Annotated[bool, option("write no file data; add nodes, and then run `dwd backup fill`")] = False
 
 
 class BackupRestoreReport(Report, frozen=True, kw_only=True):
@@ -196,6 +197,33 @@ class BackupRestoreReport(Report, frozen=True, kw_only=True):
     def clean(self) -> bool:
         """Whether all files are complete."""
         return not self.unreadable_segments
+
+
+class BackupFillRequest(Request, frozen=True, kw_only=True):
+    """Arguments of `dwd backup fill`."""
+
+    target: Annotated[str, argument("a directory or s3://BUCKET/PREFIX that every daemon can read", PathKind.TARGET)]
+    key_file: Annotated[
+        str | None, option("file with the root key of the backup (default: that of the volume)", PathKind.FOLDER)
+    ] = None
+    key_command: KeyCommand = None
+
+
+class BackupFillReport(Report, frozen=True, kw_only=True):
+    """A completed pass over the segments of a backup."""
+
+    id: str
+    filled_segments: int
+    skipped_segments: int  # stored by an earlier run, or deleted since the restore
+    unreadable_segments: int  # that the original volume could not supply
+    problems: tuple[str, ...]  # up to 100 objects that are damaged or missing
+    problems_total: int
+    warnings: tuple[str, ...]
+
+    @property
+    def clean(self) -> bool:
+        """Whether all files are complete."""
+        return not (self.problems_total or self.unreadable_segments)
 
 
 class BackupPathReport(Report, frozen=True, kw_only=True):
@@ -398,6 +426,10 @@ BACKUP_RESTORE: Final = AdminCommand(
     "backup restore", "copy one --path out of a backup, or create a new volume in the empty directory --data",
     BackupRestoreRequest, BackupRestoreReport, Permission.OWN, AuditClass.CHANGE, streams=True,
 )  # fmt: skip
+BACKUP_FILL: Final = AdminCommand(
+    "backup fill", "store the file data of a volume that was restored with --metadata-only, on all its nodes",
+    BackupFillRequest, BackupFillReport, Permission.OWN, AuditClass.CHANGE, streams=True,
+)  # fmt: skip
 BACKUP_PRUNE: Final = AdminCommand(
     "backup prune", "remove the backups that no --keep option selects, and unreferenced data; needs no daemon",
     BackupPruneRequest, BackupPruneReport, Permission.OWN, AuditClass.DESTRUCTIVE,
@@ -435,6 +467,6 @@ AUDIT_BLOCKS: Final = AdminCommand(
 )  # fmt: skip
 
 COMMANDS: Final[tuple[AnyAdminCommand, ...]] = (
-    *(BACKUP_CREATE, BACKUP_LS, BACKUP_VERIFY, BACKUP_RESTORE, BACKUP_PRUNE, BACKUP_EXPORT, BACKUP_KEY),
+    *(BACKUP_CREATE, BACKUP_LS, BACKUP_VERIFY, BACKUP_RESTORE, BACKUP_FILL, BACKUP_PRUNE, BACKUP_EXPORT, BACKUP_KEY),
     *(SUSPENDED_LS, SUSPENDED_RESUME, SUSPENDED_RM),
 )
