@@ -155,7 +155,7 @@ _ELSEWHERE: Final = {
     },
     **{
         f"dwd.cli.backup._{command}": "converts a request that was already validated"
-        for command in ("create", "export", "list", "prune", "restore", "verify")
+        for command in ("fill", "create", "export", "list", "prune", "restore", "verify")
     },
     "dwd.cli.cve._request": "converts a request that was already validated",
     "dwd.security.cve.io.lookups.query_service": "the envelope of advisories_in: tests/security/test_cve.py",

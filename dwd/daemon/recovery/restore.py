@@ -148,16 +148,11 @@ def restore(  # noqa: PLR0913 - keyword-only options
             _check_fillable(repository, manifest, options)
         with closing(DataDirectory.open(options.data)) as data_dir:
             _check_empty(data_dir.path)
-            plan = _plan_of(manifest, options)
-            identity, notes = (
-                _begin_unfilled(data_dir, manifest, options, decoder)
-                if metadata_only
-                else _begin(data_dir, manifest, options, plan)
-            )
-            with (
-                _incomplete(data_dir, identity),
-                closing(RestoreProgress(data_dir.path, identity.volume, plan)) as progress,
-            ):
+            if metadata_only:
+                identity, notes = _begin_unfilled(data_dir, manifest, options, decoder)
+            else:
+                identity, notes = _begin(data_dir, manifest, options)
+            with _incomplete(data_dir, identity, _plan_of(manifest, options)) as progress:
                 audit = AuditRestorer(data_dir.path, identity.node, key_of(identity.volume))
                 writer = _Restore(
                     repository, manifest, decoder, data_dir, identity, show, audit, sources, progress, metadata_only
@@ -198,12 +193,10 @@ def _default_protection(manifest: Manifest, options: ServeOptions) -> Protection
     return parse_protection(manifest.protection) if options.tier is None else options.policy.protection
 
 
-def _begin(
-    data_dir: DataDirectory, manifest: Manifest, options: ServeOptions, plan: bytes
-) -> tuple[VolumeIdentity, list[str]]:
-    """Return the unlocked identity of an interrupted attempt with this plan, or else a new one, and warnings."""
+def _begin(data_dir: DataDirectory, manifest: Manifest, options: ServeOptions) -> tuple[VolumeIdentity, list[str]]:
+    """Return the unlocked identity of an interrupted attempt with these options, or else a new one, and warnings."""
     with file_errors(data_dir.path):
-        if (earlier := saved_plan(data_dir.path)) == plan:
+        if (earlier := saved_plan(data_dir.path)) == _plan_of(manifest, options):
             identity = decode_identity(read_small(data_dir.path / _MARKER))
             unlock(data_dir.path, options.key, identity)
             _remove_incomplete(data_dir, keeps_shards=True)
@@ -249,11 +242,12 @@ def _check_empty(data: Path) -> None:
 
 
 @contextmanager
-def _incomplete(data_dir: DataDirectory, identity: VolumeIdentity) -> Iterator[None]:
+def _incomplete(data_dir: DataDirectory, identity: VolumeIdentity, plan: bytes) -> Iterator[RestoreProgress]:
     with file_errors(data_dir.path):
         replace_file(data_dir.path / _MARKER, encode_identity(identity))
         try:
-            yield
+            with closing(RestoreProgress(data_dir.path, identity.volume, plan)) as progress:
+                yield progress
         except BaseException:
             _remove_incomplete(data_dir, keeps_shards=saved_plan(data_dir.path) is not None)
             raise

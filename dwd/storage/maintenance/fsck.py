@@ -244,7 +244,7 @@ class Fsck:
         async def save(after_s: float = _SAVE_S) -> None:
             nonlocal saved_at
             if trio.current_time() - saved_at >= after_s:
-                with Attempt("fsck-progress"):  # a full disk must not prevent the check
+                with Attempt("fsck"):  # a full disk must not prevent the check
                     await self._save(check, read_bytes=read_bytes)
                 saved_at = trio.current_time()
 
@@ -429,7 +429,7 @@ async def _with_progress(work: Callable[[], Awaitable[None]], show: _ShowProgres
         show(Progress(int(trio.current_time() - began), 0, "seconds", activity))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(run_periodic, "fsck-keepalive", _HEARTBEAT_S, report)
+        nursery.start_soon(run_periodic, "fsck", _HEARTBEAT_S, report)
         try:
             await work()
         except DwError as error:  # raising here would wrap it in an exception group

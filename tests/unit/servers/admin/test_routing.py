@@ -28,6 +28,7 @@ def test_every_declared_command_is_registered():
         *COMMANDS_BY_NAME,
         CREDENTIAL_LOOKUP.name,
         "directory path",
+        *("backup unfilled", "backup fill segments", "backup fill end", "group fill"),
         *("quota boundary", "backup audit blocks", "backup audit logs", "conflict extract begin", "audit access"),
         compliance.NODE_CLIENTS.name,
         slo.NODE_SLO.name,

@@ -2,10 +2,12 @@
 
 import os
 from contextlib import closing
+from pathlib import Path
 from random import Random
 
 import pytest
 
+from dwd.codec.checkpoint import Part, decode_checkpoint_seal, encode_checkpoint_seal
 from dwd.codec.encryption import SecretKey
 from dwd.daemon.create_volume import plan_volume
 from dwd.model.errors import CorruptStore
@@ -17,7 +19,7 @@ from dwd.storage.bricks.io.directory import create_brick
 from dwd.storage.metastore import increments
 from dwd.storage.metastore.checkpoints import find_checkpoints, write_checkpoint
 from dwd.storage.metastore.keyring import add_key
-from dwd.storage.metastore.snapshot_files import SnapshotFiles
+from dwd.storage.metastore.snapshot_files import SnapshotFiles, decode_manifest, encode_manifest
 from dwd.storage.metastore.sqlite_file import SqliteFile
 from tests.harness.large_stores import padding
 
@@ -159,3 +161,12 @@ def test_a_chain_is_verified_by_its_receiver_and_can_be_passed_on(node):
     assert second.find_verified(manifest.id)
     _send(second, third, stored := second.as_stored(manifest))
     node.assert_current(lambda target: third.extract(stored, target))
+
+
+@pytest.mark.parametrize(("version", "earlier"), [(1, ()), (2, (Part(1, 2, 3, 4, b"d" * 32, b"m" * 16),))])
+def test_the_formats_are_pinned(version, earlier):
+    golden = Path(__file__).parents[3] / "golden"
+    seal = decode_checkpoint_seal(raw := (golden / f"checkpoint_seal_v{version}.bin").read_bytes())
+    assert (seal.earlier, encode_checkpoint_seal(seal)) == (earlier, raw)
+    found = decode_manifest(raw := (golden / f"snapshot_manifest_v{version}.bin").read_bytes())
+    assert (found.chain, encode_manifest(found.volume, found.manifest, found.chain, found.alias)) == (earlier, raw)

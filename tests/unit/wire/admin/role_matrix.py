@@ -136,6 +136,7 @@ MATRIX = {
     "backup ls": (Permission.OWN, AuditClass.READ),
     "backup verify": (Permission.OWN, AuditClass.READ),
     "backup restore": (Permission.OWN, AuditClass.CHANGE),
+    "backup fill": (Permission.OWN, AuditClass.CHANGE),
     "backup prune": (Permission.OWN, AuditClass.DESTRUCTIVE),
     "backup export": (Permission.OWN, AuditClass.READ),
     "backup key": (Permission.OWN, AuditClass.READ),
