@@ -41,6 +41,7 @@ from dwd.wire.admin import backup_fill as wire
 from dwd.wire.admin.overview import ProtectionRow
 
 _SEGMENTS_AT_ONCE: Final = 4  # in a leader's memory; further ones wait
+_s3_target: Final = lru_cache(1)(S3Target)  # a client is slow to create
 
 
 @attrs.frozen(eq=False)
@@ -53,7 +54,6 @@ class GroupFiller:
     _claims: SegmentLocks
     _on_filled: Callable[[], None]
     _filling: trio.CapacityLimiter = attrs.Factory(lambda: trio.CapacityLimiter(_SEGMENTS_AT_ONCE))
-    _s3_target: Callable[[str], S3Target] = attrs.Factory(lambda: lru_cache(1)(S3Target))  # a client is slow to create
 
     async def fill(self, request: wire.FillRequest) -> wire.FillReport:
         """Durably store segments. Raises DwError."""
@@ -102,7 +102,7 @@ class GroupFiller:
             raise NotFound(
                 f"node {self._consensus.node_id} finds no backup in {request.target}; mount it on every node"
             )
-        target = self._s3_target(location) if is_url(location) else DirectoryTarget(Path(location))
+        target = _s3_target(location) if is_url(location) else DirectoryTarget(Path(location))
         own = Entry(Kind.SEGMENT, segment.digest, segment.stored_length)
         if not request.key:
             return Repository(target).read(own)
