@@ -64,6 +64,7 @@ def test_a_check_resumes_after_a_kill_with_its_findings(has_groups):
 def test_counters_that_overflow_to_a_file_give_the_same_result():
     node, write, written = _node_with_files(), fsck_files._Scratch.write, []
     expected = node.dwd("fsck")
+    override("dwd.storage.maintenance.core.metadata_check._REPORT_EVERY", 5)
     for name, value in (("_BLOCK", 1), ("_EMPTY", bytes(8)), ("_CACHED_BLOCKS_MAX", 1)):
         override(f"dwd.storage.maintenance.core.inode_counts.{name}", value)
     fsck_files._Scratch.write = lambda scratch, row: written.append(row) or write(scratch, row)

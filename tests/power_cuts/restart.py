@@ -16,6 +16,7 @@ from dwd.model.ids import ROOT, InodeNumber
 from dwd.statemachine.namespace import queries
 from dwd.statemachine.schema.state import State
 from dwd.wire.admin.protocol import Progress
+from dwd.wire.admin.registry import FsckRequest
 
 _START_S_MAX: Final = 200.0  # catches a start that waits forever; generous because the machine may be busy
 _BLOCKED_S_MAX: Final = 250.0  # catches a start that blocks the event loop
@@ -72,7 +73,10 @@ def _without_threads() -> Iterator[None]:
     def directly(call: Callable[..., object], *arguments: object, **_: object) -> object:
         return call(*arguments)
 
-    with patch.object(trio.to_thread, "run_sync", run_inline), patch.object(trio.from_thread, "run_sync", directly):
+    with (
+        patch.object(trio.to_thread, "run_sync", run_inline),
+        patch.multiple(trio.from_thread, run_sync=directly, check_cancelled=lambda: None),
+    ):
         yield
 
 
@@ -80,7 +84,7 @@ async def _restart(options: ServeOptions) -> Restarted:
     with trio.fail_after(_START_S_MAX):
         async with open_node(options) as node, trio.open_nursery() as nursery:
             nursery.start_soon(node.run_for_fsck)
-            report = await node.admin.fsck.run(_ignore, read_bytes=True)
+            report = await node.admin.fsck.run(FsckRequest(), _ignore)
             found = Restarted(
                 await _paths(node),
                 tuple(f"{finding.code}: {finding.subject}: {finding.detail}" for finding in report.findings),
