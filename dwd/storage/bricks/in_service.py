@@ -70,7 +70,8 @@ class InServiceBricks:
         m, domains = segment.protection.m, self.domains
         if not (m and self.can_crowd):
             return False
-        return max(Counter(domains.get(brick, brick) for brick in segment.bricks if brick != NO_BRICK).values()) > m
+        placed = Counter(domains.get(brick, brick) for brick in segment.bricks if brick != NO_BRICK)
+        return max(placed.values(), default=0) > m
 
     def shards_by_domain(self, protection: Protection, offline: Collection[BrickId] = ()) -> list[int]:
         """Return the most shards of a segment that each domain with an online brick may receive."""

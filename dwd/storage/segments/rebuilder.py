@@ -107,10 +107,10 @@ class Rebuilder:
         self._count(rebuild.segment, written)
         return written
 
-    async def reencode(self, old: Segment, new: Segment) -> None:
+    async def reencode(self, old: Segment, new: Segment, stored: bytes | None = None) -> None:
         """Write all shards of a segment in another layout, on other bricks. Raises the same errors as `rebuild`."""
         buffer = bytearray(new.protection.k * new.protection.shard_length(old.stored_length))
-        buffer[: old.stored_length] = await self._reader.read(old, 0, old.stored_length)
+        buffer[: old.stored_length] = stored or await self._reader.read(old, 0, old.stored_length)
         image = await self._calls.compute(
             lambda: build_shards(self._volume, old.id, new.protection, buffer, old.stored_length)
         )
