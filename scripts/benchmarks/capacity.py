@@ -13,12 +13,14 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from dwd.cli.admin_client import open_admin
 from dwd.storage.metastore.checkpoints import find_checkpoints
-from dwd.wire.admin.registry import VERSION, VersionRequest
+from dwd.wire.admin.protocol import Progress
+from dwd.wire.admin.registry import FSCK, VERSION, FsckRequest, VersionRequest
 from scripts.benchmarks.capacity_repair import measure_repair
 from scripts.benchmarks.capacity_volume import FILE_SEGMENTS, LargeNode, create, store_path
 from scripts.benchmarks.command_line import (
@@ -115,7 +117,16 @@ class _Steps:
         self.step("usage", lambda: request("usage"))
         if not metadata_only:
             self.step("what-if lose", lambda: request("what-if lose", "8"))
-            self.step("fsck of metadata", lambda: request("fsck", "--metadata-only", check=False))
+
+    def check_metadata(self) -> None:
+        """Run fsck until it begins with the shards, most of which are not real."""
+
+        def show(progress: Progress) -> None:
+            if progress.unit == "segments":
+                raise StopIteration
+
+        with suppress(StopIteration), open_admin(self._node.data) as connection:
+            connection.call(FSCK, FsckRequest(), show)
 
     def outage(self) -> None:
         """Take a brick away briefly. The recovery is timed from the probe that finds it again."""
@@ -183,6 +194,8 @@ def measure_size(root: Path, segments: int, idle_s: int, *, metadata_only: bool)
         steps.outage()
         steps.checkpoints()
         steps.truncation()
+        if not metadata_only:
+            steps.step("fsck of metadata", steps.check_metadata)
         steps.first_repair()
     finally:
         problems = Cluster(root, [node]).end()
@@ -221,6 +234,7 @@ def main(argv: Sequence[str]) -> int:
     for nodes, is_loaded in ((nodes, is_loaded) for nodes in args.nodes for is_loaded in (False, True)):
         with scratch(args.directory) as root:
             rows = measure_repair(root, nodes, args.disk_rate, is_loaded=is_loaded)
+        print(f"{nodes} nodes: {rows}", file=sys.stderr, flush=True)
         results["nodes"].setdefault(str(nodes), {}).update(rows)
         write_json(args.json, results)
     print("\n\n".join(f"{name}\n{comparison_table(columns, 2)}" for name, columns in results.items() if columns))

@@ -29,6 +29,7 @@ from dwd.model.ids import NO_BRICK, BrickId, SegmentId, ShardIndex
 from dwd.model.segment import Segment
 from dwd.model.units import NS_PER_S
 from dwd.ports import DurableStore, MetadataCorruption, WallClock
+from dwd.statemachine.cluster.holdings import index_problems
 from dwd.statemachine.namespace.locate import paths
 from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.state import State
@@ -322,6 +323,8 @@ class Fsck:
             for defect in surveyed.defects:
                 findings.add(defect.code, "error", defect.subject, defect.detail, _BACKUP)
             findings.add_unlisted(surveyed.unlisted)
+            for problem in () if surveyed.defects else index_problems(state, progress):  # which needs valid records
+                findings.add("wrong-index", "error", "brick index", problem, _BACKUP)
             named = paths(state, surveyed.missing)
             for path, size in sorted((shown_name(path), surveyed.missing[number]) for number, path in named.items()):
                 detail = f"{size} of its bytes have not been replicated to this region"
