@@ -28,6 +28,7 @@ from dwd.statemachine.schema.brick_index import (
     SetName,
     bitmap_key,
     name_in,
+    segments_by_run,
 )
 from dwd.statemachine.schema.state import State
 
@@ -119,10 +120,9 @@ def _scan(state: State, first: int) -> Iterator[tuple[int, IndexChanges]]:
     if first == COMPLETE:
         return
     rows = state.store.range(keys.segment(SegmentId(first)), keys.segment(state.segments_end()))
-    for run, segments in groupby((records.SEGMENT.decode(raw) for _, raw in rows), lambda s: s.id // RUN_IDS):
+    for run, segments in segments_by_run(rows):
         changes = IndexChanges()
-        for segment in segments:
-            changes.count(segment, 1)
+        changes.add_run(run, segments)
         yield run, changes
 
 
@@ -185,10 +185,9 @@ def index_problems(state: State, progress: Callable[[int], None]) -> Iterator[st
     """Compare the index with the segment records, which must not change meanwhile."""
     end, expected, bitmaps = state.brick_index.end, Holdings(), 0
     rows = state.all_rows.range(b"S", keys.segment(SegmentId(end)))
-    for run, segments in groupby((records.SEGMENT.decode(raw) for _, raw in rows), lambda s: s.id // RUN_IDS):
+    for run, segments in segments_by_run(rows):
         changes = IndexChanges()
-        for segment in segments:
-            changes.count(segment, 1)
+        changes.add_run(run, segments)
         expected.add(changes.totals.items())
         for (name, _), bitmap in changes.flipped.items():
             bitmaps += 1

@@ -10,8 +10,8 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import SegmentId
 from dwd.model.limits import SHARDS_MAX
 from dwd.statemachine.cluster.bricks import update_shard_locations
-from dwd.statemachine.schema import keys, records
-from dwd.statemachine.schema.brick_index import COMPLETE
+from dwd.statemachine.schema import keys
+from dwd.statemachine.schema.brick_index import COMPLETE, segments_by_run
 from dwd.statemachine.schema.commands import MigrateShards
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.repair_commands import (
@@ -53,13 +53,12 @@ def _is_valid(change: QueueChange) -> bool:
 
 
 def _index_next(state: State) -> None:
-    brick_index, run = state.brick_index, 0
+    brick_index, count, end = state.brick_index, 0, COMPLETE
     rows = state.all_rows.range(keys.segment(SegmentId(brick_index.end)), keys.table(b"S")[1])
-    for count, (_, raw) in enumerate(rows):
-        segment = records.SEGMENT.decode(raw)
-        if count >= _INDEXED_MIN and segment.id // RUN_IDS != run:
-            brick_index.put_end((run + 1) * RUN_IDS, state.index)
-            return
-        run = segment.id // RUN_IDS
-        brick_index.changes.count(segment, 1)
-    brick_index.put_end(COMPLETE, state.index)
+    for run, segments in segments_by_run(rows):
+        brick_index.changes.add_run(run, segments)
+        if (count := count + len(segments)) >= _INDEXED_MIN:
+            end = (run + 1) * RUN_IDS
+            break
+    is_last = end == COMPLETE or not any(state.all_rows.range(keys.segment(SegmentId(end)), keys.table(b"S")[1], 1))
+    brick_index.put_end(COMPLETE if is_last else end, state.index)

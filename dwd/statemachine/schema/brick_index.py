@@ -5,13 +5,14 @@ which `IndexSegments` advances. Without any row, the end is 0. `dwd.statemachine
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
+from itertools import groupby, islice
 from typing import Final, NamedTuple
 
 import msgspec
 
-from dwd.model.bitmaps import decode_bitmap, encode_bitmap, locate
+from dwd.model.bitmaps import RUN_IDS, decode_bitmap, encode_bitmap, locate
 from dwd.model.ids import NO_BRICK, BrickId, LogIndex, SegmentId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -119,7 +120,7 @@ class IndexChanges:
         """Add or remove a segment, except on the `unmoved` bricks."""
         layout, (run, bit) = Layout(segment.protection, segment.wanted, segment.in_bucket), locate(segment.id)
         stored = segment.stored_length
-        shard = segment.protection.shard_length(stored) if segment.protection.k > 0 else 0
+        shard = _shard_length(segment.protection, stored)
         for brick in holders(segment):
             if brick not in unmoved:
                 name = layout, brick
@@ -130,6 +131,44 @@ class IndexChanges:
                 if sign > 0:
                     totals.latest = segment.id
                 self.flipped[name, run] ^= bit
+
+    def add_run(self, run: int, segments: Sequence[Segment]) -> None:
+        """Add segments of one run. The result is that of `count`, with a fraction of its work for each shard."""
+        by_layout = defaultdict[tuple[Protection, Protection | None, bool], list[Segment]](list)
+        for segment in segments:
+            by_layout[segment.protection, segment.wanted, segment.in_bucket].append(segment)
+        for fields, alike in by_layout.items():
+            layout, stored = Layout(*fields), [segment.stored_length for segment in alike]
+            lengths = {length: _shard_length(layout.protection, length) for length in set(stored)}
+            shards, bits = [lengths[length] for length in stored], [1 << segment.id % RUN_IDS for segment in alike]
+            for brick, positions in _positions_by_holder(alike).items():
+                totals = self.totals[layout, brick]
+                totals.segments += len(positions)
+                totals.shard_bytes += sum(map(shards.__getitem__, positions))
+                totals.stored_bytes += sum(map(stored.__getitem__, positions))
+                totals.latest = alike[positions[-1]].id
+                self.flipped[(layout, brick), run] ^= sum(map(bits.__getitem__, positions))
+
+
+def _shard_length(protection: Protection, stored_length: int) -> int:
+    return protection.shard_length(stored_length) if protection.k > 0 else 0
+
+
+def _positions_by_holder(segments: Sequence[Segment]) -> dict[BrickId, list[int]]:
+    positions = defaultdict[BrickId, list[int]](list, {ANY_BRICK: list(range(len(segments)))})
+    for position, segment in enumerate(segments):
+        bricks = segment.bricks
+        is_plain = min(bricks, default=NO_BRICK) > NO_BRICK and len(set(bricks)) == len(bricks)
+        for brick in bricks if is_plain else islice(holders(segment), 1, None):
+            positions[brick].append(position)
+    return positions
+
+
+def segments_by_run(rows: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[int, list[Segment]]]:
+    """Decode consecutive rows of table S, and yield each run with its segments."""
+    decode = records.SEGMENT.decode
+    for run, segments in groupby((decode(raw) for _, raw in rows), lambda segment: segment.id // RUN_IDS):
+        yield run, list(segments)
 
 
 class BrickIndex:
