@@ -3,7 +3,8 @@
 A *comparison* lists a brick and finds every missing shard. A small volume gets one whenever a brick appears, and
 periodically, because files can vanish while the superblock stays valid. A large volume gets a *sample* instead: the
 brick's first and latest shards, which an emptied disk or an older copy lacks, and a few others. Only a brick that fails
-it is compared, beside the repairs that are already known.
+it is compared, beside the repairs that are already known. A listing has the shards of all groups, so a small group
+beside large ones takes samples too.
 """
 
 import math
@@ -18,7 +19,16 @@ from dwd.model.bitmaps import RUN_IDS, ids_in, locate
 from dwd.model.buckets import BUCKET_LISTING_S, is_bucket
 from dwd.model.errors import BrickFault
 from dwd.model.ids import BrickId, SegmentId, ShardIndex
-from dwd.statemachine.cluster.holdings import Holdings, find_segments, is_indexed, last_bitmap, runs_on, stored_bitmaps
+from dwd.ports import Brick
+from dwd.statemachine.cluster.holdings import (
+    Holdings,
+    find_segments,
+    is_hidden,
+    is_indexed,
+    last_bitmap,
+    runs_on,
+    stored_bitmaps,
+)
 from dwd.statemachine.schema.brick_index import SetName
 from dwd.statemachine.schema.repair_commands import ShardQueue
 from dwd.statemachine.schema.shard_queue_rows import QueueRow
@@ -36,6 +46,7 @@ _PERIOD_S: Final = 540.0
 _RETRY_S: Final = 10.0
 _CONCURRENCY: Final = 8  # bricks; a comparison has a brick's bitmaps in memory
 _SAMPLED_RUNS: Final = 4  # besides the first and the latest; each sample continues where the last one ended
+_FOREIGN_MAX: Final = 8192  # with more shards of other groups on a brick, the volume is large
 _NO_INDEX: Final = ShardIndex(0)  # the queues of this module are by brick alone
 
 
@@ -56,6 +67,7 @@ class PresenceCheck:
         self._sampled_to: dict[SetName, int] = {}
         self._failures: dict[BrickId, str] = {}
         self._awaits_index = False
+        self._has_large_neighbors = False
         self._wakeup = Wakeup()
         self.resynced = 0  # shards on the bricks that have returned
 
@@ -85,9 +97,10 @@ class PresenceCheck:
         due = [] if self._awaits_index else list(filter(self._is_due, self._segments.bricks))
         suspected, appeared = self._suspected.intersection(due), self._note_checked(due, holdings)
         self._suspected -= suspected
-        if is_small(holdings):
-            await self._compare(due)
-            return
+        if is_small(holdings) and not self._has_large_neighbors:
+            await self._compare(due, only_if_small=True)
+            if not self._has_large_neighbors:
+                return
 
         async def sample(brick: BrickId) -> None:
             if is_bucket(brick) or not is_indexed(self._state):
@@ -125,6 +138,8 @@ class PresenceCheck:
         """Return whether a brick lacks a sampled shard that is not queued."""
         names = [(layout, brick) for layout in holdings.by_layout if (layout, brick) in holdings.by_set]
         sampled = {number for name in names for number in self._sample(name, holdings.by_set[name].latest)}
+        for name in names:
+            sampled.update(await self._first_unqueued(name))
         self._failures.pop(brick, None)
         try:
             for segment in find_segments(self._state, sorted(sampled)):
@@ -143,10 +158,17 @@ class PresenceCheck:
         onward = list(stored_bitmaps(self._state, name, self._sampled_to.get(name, 0), limit=_SAMPLED_RUNS))
         self._sampled_to[name] = onward[-1][0] + 1 if onward else 0
         yield latest
-        for run, _, bitmap, _ in stored_bitmaps(self._state, name, 0, limit=1):
-            yield next(ids_in(run, bitmap))
         for run, bitmap in (*((row[0], row[2]) for row in onward), *last_bitmap(self._state, name, latest // RUN_IDS)):
             yield SegmentId(run * RUN_IDS + bitmap.bit_length() - 1)
+
+    async def _first_unqueued(self, name: SetName) -> list[SegmentId]:
+        """Return the first segment of a set that the brick should have now. It may have been partly rebuilt."""
+        slicer = TimeSlicer()
+        for run, _, bitmap, _ in stored_bitmaps(self._state, name, 0):
+            if not is_hidden(self._state, run) and (left := bitmap & ~self.missing.bitmap(name[1], _NO_INDEX, run)):
+                return [next(ids_in(run, left))]
+            await slicer.pause_if_due()
+        return []
 
     async def run(self) -> None:
         """Make the comparisons of a large volume, until cancelled."""
@@ -165,7 +187,7 @@ class PresenceCheck:
         self._on_compared()
         await trio.sleep(_RETRY_S if len(compared) < len(bricks) else 0.0)
 
-    async def _compare(self, bricks: Collection[BrickId]) -> set[BrickId]:
+    async def _compare(self, bricks: Collection[BrickId], *, only_if_small: bool = False) -> set[BrickId]:
         """Queue the missing shards of these bricks, and return the bricks that could be listed."""
         expected: dict[BrickId, dict[int, int]] = {brick: {} for brick in bricks}  # before the listing: all are written
         compared, slicer = set[BrickId](), TimeSlicer()
@@ -178,9 +200,8 @@ class PresenceCheck:
             if (online := self._bricks.find(brick)) is None:
                 return
             try:
-                async with aclosing(shards_on(online)) as batches:
-                    async for batch in batches:
-                        await self._cross_off(brick, batch, expected[brick])
+                if expected[brick] and not await self._list(online, expected[brick], only_if_small=only_if_small):
+                    return
             except BrickFault as fault:
                 self._note_failure(brick, fault)
                 return
@@ -190,6 +211,18 @@ class PresenceCheck:
 
         await for_each(bricks, _CONCURRENCY, compare)
         return compared
+
+    async def _list(self, brick: Brick, left: dict[int, int], *, only_if_small: bool) -> bool:
+        """Remove the shards that a brick has from `left`, and return whether the listing is complete."""
+        foreign = 0
+        async with aclosing(shards_on(brick)) as batches:
+            async for batch in batches:
+                foreign += sum(not self._segments.owns(number) for number, _ in batch)
+                self._has_large_neighbors |= foreign > _FOREIGN_MAX
+                if only_if_small and self._has_large_neighbors:
+                    return False
+                await self._cross_off(brick.id, batch, left)
+        return True
 
     async def _cross_off(self, brick: BrickId, batch: list[tuple[SegmentId, ShardIndex]], left: dict[int, int]) -> None:
         slicer, listed = TimeSlicer(), set(batch)

@@ -45,8 +45,12 @@ class StoredQueue:
 
     def __contains__(self, shard: ShardFile) -> bool:
         run, bit = locate(shard.segment)
-        key = queue_key(self._queue, shard.brick, shard.index, run)
-        return any(read_bitmap(store, key) & bit for store in self._stores)
+        return bool(self.bitmap(shard.brick, shard.index, run) & bit)
+
+    def bitmap(self, brick: BrickId, index: ShardIndex, run: int) -> int:
+        """Return the entries of one run."""
+        unlogged, logged = (read_bitmap(store, queue_key(self._queue, brick, index, run)) for store in self._stores)
+        return unlogged | logged
 
     def bricks(self) -> list[BrickId]:
         """Return the bricks that have entries."""

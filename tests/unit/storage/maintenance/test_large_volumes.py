@@ -3,6 +3,7 @@
 import random
 import shutil
 from collections import Counter
+from itertools import chain
 
 import pytest
 import trio
@@ -16,9 +17,9 @@ from dwd.model.topology import BrickAdminState, Level
 from dwd.statemachine.cluster.holdings import holdings_of, index_problems, is_indexed
 from dwd.statemachine.schema import records
 from dwd.statemachine.schema.commands import PutBrick, RaiseVersion, SetAttributes
-from dwd.statemachine.schema.repair_commands import IndexSegments
+from dwd.statemachine.schema.repair_commands import IndexSegments, ShardQueue
 from dwd.storage.bricks.io.directory import BrickDirectory
-from dwd.storage.maintenance import indexing, sweep
+from dwd.storage.maintenance import indexing, presence, sweep
 from dwd.storage.maintenance.loss_impact import (
     BadShards,
     affected_by,
@@ -28,6 +29,7 @@ from dwd.storage.maintenance.loss_impact import (
     segments_on,
     summarize_loss,
 )
+from dwd.storage.maintenance.shard_queues import ShardFile, StoredQueue, as_rows
 from tests.unit.fixtures.storage_node import FOUR_TWO, StorageNode, flip, migrated, until
 
 MANY = 20_000
@@ -272,3 +274,39 @@ async def test_a_sweep_is_paced_and_resumes_from_its_saved_position(tmp_path, mo
             await storage.sweeper.run()
     assert not unreferenced.exists()
     assert starts[:5] == sorted(set(starts[:5]))
+
+
+async def test_a_partly_rebuilt_brick_that_is_emptied_again_is_completed(tmp_path, virtual_clock):
+    storage = StorageNode(tmp_path)
+    numbers = await storage.fill(8)
+    for path in storage.path(2).rglob("shards/*/*"):
+        path.unlink()
+    queued = (ShardFile(2, number, 0) for number in numbers if number not in numbers[3:5])
+    await StoredQueue(storage.metadata, ShardQueue.MISSING).add(as_rows(queued))
+    await _heal_completely(storage)
+    await storage.check_intact()
+
+
+@pytest.mark.parametrize("segments", [0, 4])
+async def test_a_small_group_does_not_list_the_shards_of_large_ones(tmp_path, monkeypatch, virtual_clock, segments):
+    monkeypatch.setattr(indexing, "SMALL_SEGMENTS", 8192)
+    monkeypatch.setattr(presence, "_FOREIGN_MAX", 100, raising=False)
+    storage, listed, real = StorageNode(tmp_path), Counter(), BrickDirectory.list_shards
+    own = await storage.fill(segments)
+
+    def list_shards(brick):
+        for shard in chain(((number << 40, 0) for number in range(2, 5000)), real(brick)):
+            listed[brick.id] += 1
+            yield shard
+
+    with monkeypatch.context() as patch:
+        patch.setattr(storage.segments, "owns", own.__contains__)
+        patch.setattr(BrickDirectory, "list_shards", list_shards)
+        for _ in range(3):
+            await storage.healer.heal()
+            await trio.sleep(600)
+        assert max(listed.values(), default=0) < 1000
+        for path in storage.path(2).rglob("shards/*/*"):
+            path.unlink()
+        await _heal_completely(storage)
+    await storage.check_intact()
