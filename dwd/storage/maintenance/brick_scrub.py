@@ -65,6 +65,7 @@ class BrickScrubs:
         clock: WallClock,
         period_s: Callable[[], float],
     ) -> None:
+        self._metadata = metadata
         self._state = metadata.state
         self._segments = segments
         self._custody = custody
@@ -189,6 +190,8 @@ class BrickScrubs:
         faults = segments.brick_set.faults(brick)
         problem = await segments.verify_shard(segment, ShardIndex(segment.bricks.index(brick)))  # also reports it
         self._throttle.note_transferred([brick], length)
+        if problem and not self._custody.role.leads():
+            await self._metadata.refresh()  # the leader may have just moved or deleted the shard
         progress.shards += 1
         if problem and (
             brick not in segments.bricks or (is_bucket(brick) and segments.brick_set.faults(brick) != faults)

@@ -10,16 +10,18 @@ import trio
 from msgspec.structs import replace
 
 from dwd.model.cluster_version import BRICK_INDEX
-from dwd.model.ids import NO_BRICK
+from dwd.model.ids import NO_BRICK, NodeId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
 from dwd.model.topology import BrickAdminState, Level
 from dwd.statemachine.cluster.holdings import holdings_of, index_problems, is_indexed
 from dwd.statemachine.schema import records
-from dwd.statemachine.schema.commands import PutBrick, RaiseVersion, SetAttributes
+from dwd.statemachine.schema.commands import MigrateShards, PutBrick, RaiseVersion, RecordScrub, SetAttributes
 from dwd.statemachine.schema.repair_commands import IndexSegments, ShardQueue
 from dwd.storage.bricks.io.directory import BrickDirectory
+from dwd.storage.consensus.role import NodeRole
 from dwd.storage.maintenance import indexing, presence, sweep
+from dwd.storage.maintenance.brick_scrub import BrickScrubs
 from dwd.storage.maintenance.loss_impact import (
     BadShards,
     affected_by,
@@ -30,7 +32,7 @@ from dwd.storage.maintenance.loss_impact import (
     summarize_loss,
 )
 from dwd.storage.maintenance.shard_queues import ShardFile, StoredQueue, as_rows
-from tests.unit.fixtures.storage_node import FOUR_TWO, StorageNode, flip, migrated, until
+from tests.unit.fixtures.storage_node import FOUR_TWO, StorageNode, TrioClock, flip, migrated, until
 
 MANY = 20_000
 
@@ -310,3 +312,24 @@ async def test_a_small_group_does_not_list_the_shards_of_large_ones(tmp_path, mo
             path.unlink()
         await _heal_completely(storage)
     await storage.check_intact()
+
+
+async def test_a_follower_does_not_count_a_shard_that_has_just_moved_as_damaged(tmp_path, monkeypatch, virtual_clock):
+    storage = StorageNode(tmp_path, bricks=7)
+    (number,) = await storage.fill(1)
+    old = storage.state.find_segment(number).bricks
+    (spare,) = {*range(1, 8)} - {*old}
+    storage.shard(number, 0).rename(storage.shard(number, 0, spare))
+
+    async def catch_up():
+        storage.do(MigrateShards(number, old, (spare, *old[1:])))
+
+    monkeypatch.setattr(storage.metadata, "refresh", catch_up)
+    follower = storage.custody(NodeRole(NodeId(1), lambda: False, lambda: False))
+    scrubs = BrickScrubs(storage.metadata, storage.segments, follower, storage.brick_throttle, TrioClock(), lambda: 1.0)
+    monkeypatch.setattr(storage.bricks, "node_of", lambda _: NodeId(1))
+    storage.do(RecordScrub(1, 0, 0, 0, 0, 0))
+    with trio.move_on_after(10):
+        await scrubs.run()
+    progress = scrubs.progress(1)[old[0]]
+    assert (progress.is_done, progress.damaged) == (True, 0)
