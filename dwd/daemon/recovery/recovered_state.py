@@ -10,8 +10,10 @@ from msgspec.structs import replace
 from dwd.cluster.node_operations import DRAINED_WITH_NODE
 from dwd.codec.superblock import Superblock
 from dwd.codec.volume_identity import VolumeIdentity
+from dwd.model.bitmaps import encode_bitmap
 from dwd.model.buckets import NO_NODE, ONE_OBJECT
 from dwd.model.cluster import NodeAdminState
+from dwd.model.cluster_version import BRICK_INDEX
 from dwd.model.errors import VolumeMismatch
 from dwd.model.ids import NO_BRICK, BrickId, Epoch, InodeNumber, LogIndex, NodeId, ShardIndex
 from dwd.model.segment import Segment
@@ -22,6 +24,8 @@ from dwd.statemachine.apply import apply
 from dwd.statemachine.namespace.sessions import close_session
 from dwd.statemachine.schema import keys, records
 from dwd.statemachine.schema.commands import CloseSession, decode_command
+from dwd.statemachine.schema.repair_commands import QueueChange, ShardQueue
+from dwd.statemachine.schema.shard_queue_rows import change_queue
 from dwd.statemachine.schema.state import State
 from dwd.storage.bricks.buckets import DOCUMENT_KIND, BucketLocation, present_bucket, present_bucket_url
 from dwd.storage.bricks.io.shard_survey import ShardSurvey
@@ -146,6 +150,7 @@ class RecoveredState:
 
     def follow_moved_shards(self, survey: ShardSurvey) -> None:
         """Record the shards that have moved to another brick since this state; a sweep would delete them."""
+        lacking = set[BrickId]()
         for segment in self.state.segments(b"S"):
             bricks = list(segment.bricks)
             missing = _missing(survey, segment)
@@ -157,6 +162,16 @@ class RecoveredState:
                     bricks[index] = found
             if tuple(bricks) != segment.bricks:
                 self.state.put_segment(replace(segment, bricks=tuple(bricks)))
+            lacking.update(bricks[index] for index in missing if bricks[index] == segment.bricks[index])
+        self._request_comparisons(lacking)
+
+    def _request_comparisons(self, lacking: Collection[BrickId]) -> None:
+        """Have the healer list these bricks, because on a large volume it would only sample them."""
+        state = self.state
+        for brick in list(state.bricks()) if state.version >= BRICK_INDEX else ():
+            if brick.id in lacking and brick.admin_state is not BrickAdminState.REMOVED:
+                flag = QueueChange(ShardQueue.UNCOMPARED, brick.id, 0, 0, encode_bitmap(1), is_added=True)
+                change_queue(state.all_rows, flag, state.index)
 
     def skip_used_numbers(self, highest_epoch: Epoch) -> None:
         """Advance the epoch and the inode counter past anything that lost changes may have used."""

@@ -4,11 +4,13 @@ import random
 import shutil
 from collections import Counter
 from itertools import chain
+from types import SimpleNamespace
 
 import pytest
 import trio
 from msgspec.structs import replace
 
+from dwd.daemon.recovery.recovered_state import RecoveredState
 from dwd.model.cluster_version import BRICK_INDEX
 from dwd.model.ids import NO_BRICK, NodeId
 from dwd.model.protection import Protection
@@ -333,3 +335,16 @@ async def test_a_follower_does_not_count_a_shard_that_has_just_moved_as_damaged(
         await scrubs.run()
     progress = scrubs.progress(1)[old[0]]
     assert (progress.is_done, progress.damaged) == (True, 0)
+
+
+async def test_the_healer_learns_of_the_data_that_a_recovery_has_lost(tmp_path, virtual_clock):
+    storage = StorageNode(tmp_path)
+    numbers = await storage.fill(8)
+    for index in range(6):
+        storage.shard(numbers[3], index).unlink()
+    files = storage.files()
+    survey = SimpleNamespace(bricks=range(1, 7), holds=lambda *shard: shard in files)
+    RecoveredState(storage.state.store, NodeId(1)).follow_moved_shards(survey)
+    with trio.move_on_after(30):
+        await storage.healer.run()
+    assert storage.healer.status().lost == 1
