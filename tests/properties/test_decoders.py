@@ -37,6 +37,7 @@ _ELSEWHERE: Final = {
     "dwfs.engine.journal_file._frame_at": "tests/unit/dwfs/engine/test_journal_file.py",
     "dwfs.engine.journal_file.read_header": "tests/unit/dwfs/engine/test_journal_file.py",
     "dwd.storage.metastore.change_journal.has_mark": "a value of the right length",
+    "dwd.statemachine.schema.tombstone_rows.TombstoneDecoder.current": "only the formats of table 5",
     "dwd.storage.metastore.change_journal.keys_since": "tests/unit/storage/metastore/test_increments.py",
     "dwd.storage.metastore.snapshot_files.SnapshotFiles._assembled": "tests/unit/storage/metastore/test_increments.py",
     "dwd.operations.backup.io.sealing_journal.SealingJournal.open": "authenticated records of a fixed size",

@@ -32,11 +32,15 @@ def test_a_restored_path_and_a_drill_ignore_dead_extents(volumes, tmp_path):
             wait_until((volume.data / "mount.sock").exists, "the daemon to start")
             volume.mount()
             with (volume.path / "file").open("wb", buffering=0) as file:
-                for offset in range(0, 20_000, 10):
+                for offset in range(0, 70_000, 10):
                     os.pwrite(file.fileno(), b"old", offset)
                 os.fsync(file)
                 file.truncate(3)
-                os.pwrite(file.fileno(), b"new", 303)
+                for offset in range(63, 70_000, 60):  # the next truncation makes these tombstones obsolete
+                    os.pwrite(file.fileno(), b"mid", offset)
+                os.fsync(file)
+                file.truncate(100)
+                os.pwrite(file.fileno(), b"new", 333)
             volume.request("backup create", target)
             assert volume.request("statistics", "pending")["values"]["pending.truncations"]
             volume.unmount()
@@ -49,4 +53,4 @@ def test_a_restored_path_and_a_drill_ignore_dead_extents(volumes, tmp_path):
         finally:
             daemon.terminate()
     volume.request("backup restore", target, "--path", "/file", "--to", str(tmp_path))
-    assert (tmp_path / "file").read_bytes() == b"old" + bytes(300) + b"new"
+    assert (tmp_path / "file").read_bytes() == b"old" + bytes(60) + b"mid" + bytes(267) + b"new"

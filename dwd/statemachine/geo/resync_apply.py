@@ -214,8 +214,9 @@ def _put_data(state: State, op: Transfer) -> None:
     for number, start, end in op.holes:
         inode = state.find_inode(number)
         if inode is not None and inode.is_regular:
+            writes = state.writes
             removed = edit.cut(number, start, end, sizes=(inode.size, inode.allocated))
-            if removed:
+            if state.writes != writes:
                 state.change(inode, allocated=inode.allocated - removed, content=state.content_version)
     edit.finish()
     if op.data is not None:

@@ -47,8 +47,14 @@ def regular_file(state: State, number: InodeNumber) -> Inode:
 
 def bounded_end(state: State, number: InodeNumber, start: int, end: int) -> int:
     """Return the end of the longest prefix of [start, end) in which one command may remove the extents."""
+    end = searchable_end(state, number, start, end)
     rows = list(state.extents(number, start + 1, end, EXTENTS_EDITED_MAX))
     return rows[-1][0] if len(rows) == EXTENTS_EDITED_MAX else end
+
+
+def searchable_end(state: State, number: InodeNumber, start: int, end: int) -> int:
+    """Return the end of the longest prefix of [start, end) in which one command may skip the tombstones."""
+    return min(end, state.tombstones_end(number, start, EXTENTS_EDITED_MAX) or end)
 
 
 def modified(state: State, inode: Inode, size: int, allocated: int, *, privileged: bool) -> Inode:

@@ -18,7 +18,7 @@ from dwd.model.protection import Protection
 from dwd.model.segment import Extent, PackedRange
 from dwd.model.units import KIB
 from dwd.statemachine.namespace import quotas, retention
-from dwd.statemachine.namespace.allocation import bounded_end, modified, regular_file
+from dwd.statemachine.namespace.allocation import bounded_end, modified, regular_file, searchable_end
 from dwd.statemachine.namespace.files import ExtentEdit, Pieces
 from dwd.statemachine.namespace.queries import extents_within
 from dwd.statemachine.schema.file_commands import CloneRange
@@ -41,6 +41,7 @@ def clone_range(state: State, op: CloneRange) -> Done:
     if length <= 0:
         return Done((target,))
     _check(op, source, target, length)
+    length = searchable_end(state, op.source, op.source_offset, op.source_offset + length) - op.source_offset
     length = bounded_end(state, op.number, op.offset, op.offset + length) - op.offset
     plan = _ClonePlan(state, target, target.protection or op.default)
     for position, extent in extents_within(state, op.source, op.source_offset, op.source_offset + length):

@@ -127,13 +127,19 @@ class ExtentEdit:
         state, number, offset = self._state, InodeNumber(keys.number_of(key)), keys.extent_offset(key)
         if key.startswith(b"7"):
             state.put_dead_bytes(number, None if old is None else records.COUNT.decode(old).count)
+        elif key == keys.tombstone_generations(number):
+            state.delete(key)
+            if old is not None:
+                state.put(
+                    key, records.GENERATIONS.encode(replace(records.GENERATIONS.decode(old), changed=state.index))
+                )
         elif key.startswith(b"5"):
             if (raw := state.store.get(key)) is not None:
-                self._uncovered.append((number, records.TOMBSTONE.decode(raw).start, offset))
+                tombstone = records.TOMBSTONE.decode(raw)
+                self._uncovered.append((number, tombstone.start, tombstone.end))
                 state.delete(key)
             if old is not None:
-                tombstone = records.TOMBSTONE.decode(old)
-                state.put_tombstone(number, tombstone.start, tombstone.end, tombstone.made)
+                state.put(key, records.TOMBSTONE.encode(replace(records.TOMBSTONE.decode(old), changed=state.index)))
         else:
             self._lift(number, offset)
             if old is not None:
@@ -193,7 +199,7 @@ class ExtentEdit:
         if start < end and sizes is not None and self._may_bury(number, shadows=shadows):
             size, allocated = sizes
             outside = size - max(0, min(size, end) - first)
-            return removed + self._cut_bounded(number, start, end, allocated - removed - outside)
+            return removed + self._cut_bounded(number, start, min(end, FILE_BYTES_MAX), allocated - removed - outside)
         while start < end:
             page = list(state.extents(number, start, end, _PAGE_ROWS))
             for offset, extent in page:
@@ -214,6 +220,13 @@ class ExtentEdit:
         """Remove or bury the extents that begin in [start, end), which account for `at_least` allocated bytes."""
         state, hole = self._state, (start, end)
         limit = max(_FEW_ROWS, _CUT_ROWS - state.extents_cut)
+        if end == FILE_BYTES_MAX and state.tombstones_end(number, start, limit + 1):
+            state.extents_cut += limit
+            split = state.tombstone_at(number, start)
+            if state.supersede_tombstones(number, start):
+                state.put_tombstone(number, start if split is None else split.start, end, state.index)
+                state.put_dead_bytes(number, state.dead_bytes(number) + max(0, at_least))
+                return max(0, at_least)
         page = list(state.extents(number, start, end, limit + 1))
         state.extents_cut += len(page)
         if len(page) <= limit:
@@ -254,9 +267,13 @@ class ExtentEdit:
             self._remove_dead(number, rows, tombstone.made)
             budget = max(0, budget - len(rows) - 1)
             if budget:
-                state.delete(keys.tombstone(number, tombstone.end))
+                state.delete(state.tombstone_key(number, tombstone.end))
             elif rows:
                 state.put_tombstone(number, rows[-1][0] + 1, tombstone.end, tombstone.made)
+        if budget > 0 and state.tombstone_generations(number):  # only obsolete tombstones remain
+            budget -= _remove_rows(state, (keys.tombstone(number, 1), keys.rows_of(b"5", number)[1]), budget)
+            if budget:
+                state.delete(keys.tombstone_generations(number))
         return budget
 
     def _cut_one(
@@ -423,10 +440,10 @@ def resize(state: State, inode: Inode, size: int) -> Inode:
     """Truncate a file, or extend it with a hole."""
     allocated = inode.allocated
     if size < inode.size:
-        edit = ExtentEdit(state)
+        edit, writes = ExtentEdit(state), state.writes
         allocated -= edit.cut(inode.number, size, FILE_BYTES_MAX, sizes=(inode.size, allocated))
         edit.finish()
-        if allocated < inode.allocated:
+        if state.writes != writes:
             state.overwritten.append(inode.number)
     content = inode.content if size == inode.size else state.content_version
     return state.change(inode, size=size, allocated=allocated, content=content)

@@ -14,11 +14,12 @@ from dwd.model.errors import NamespaceRefusal
 from dwd.model.ids import InodeNumber
 from dwd.statemachine.namespace import leases
 from dwd.statemachine.namespace.files import ExtentEdit
-from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema import keys
 from dwd.statemachine.schema.commands import ReapTombstones
 from dwd.statemachine.schema.merge_rows import is_unsettled
 from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
+from dwd.statemachine.schema.tombstone_rows import TombstoneDecoder
 
 _REAPED_ROWS: Final = 512  # per command; changing this requires a new cluster version
 
@@ -27,7 +28,7 @@ def live_rows(
     extents: Iterable[tuple[bytes, bytes]], tombstones: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield one file's live rows of table E, given its rows of tables E and 5, for a reader without a `State`."""
-    remaining = (records.TOMBSTONE.decode(raw) for _, raw in tombstones)
+    remaining = TombstoneDecoder().current(tombstones)
     tombstone = next(remaining, None)
     for key, raw in extents:
         while tombstone is not None and tombstone.end <= keys.extent_offset(key):
@@ -44,7 +45,8 @@ def files_from(state: State, first: InodeNumber, limit: int) -> list[InodeNumber
 
 def may_reap(state: State, number: InodeNumber) -> bool:
     """Return whether a file has tombstones that no rollback can lift."""
-    return state.next_tombstone(number, 0) is not None and not (state.volume.region and is_unsettled(state, number))
+    has_rows = any(state.store.range(*keys.rows_of(b"5", number), 1))
+    return has_rows and not (state.volume.region and is_unsettled(state, number))
 
 
 def reap(state: State, op: ReapTombstones) -> Done:

@@ -24,6 +24,8 @@ UNNAMED_COUNT: Final = b"t"
 SHARED_TOTAL: Final = b"u"
 SNAPSHOT_DELETED: Final = b"q"
 SAVED_INDEX: Final = b"6"
+TOMBSTONE_GENERATIONS_END: Final = 1 << 19
+_TOMBSTONE_END_BITS: Final = 45  # enough for FILE_BYTES_MAX + 1
 COOKIE_ORDINAL_BITS: Final = 7  # a cookie distinguishes up to 128 names with the same hash in one directory
 COOKIE_FIRST: Final = 3  # 0 is the start; 1 and 2 are reserved for the mount's . and ..
 _HASH_BITS: Final = 55
@@ -100,13 +102,23 @@ def extent(number: InodeNumber, offset: int) -> bytes:
 
 
 def extent_offset(key: bytes) -> int:
-    """Return the file offset in a key of table E, c or 5."""
+    """Return the file offset in a key of table E or c."""
     return int.from_bytes(key[9:17], "big")
 
 
-def tombstone(number: InodeNumber, end: int) -> bytes:
-    """Return a key of table 5: ranges of table E whose rows are dead, by file and end offset."""
-    return _pair(b"5", number, end)
+def tombstone(number: InodeNumber, position: int) -> bytes:
+    """Return a key of table 5: ranges of table E whose rows are dead. The position is generation * 2^45 + end."""
+    return _pair(b"5", number, position)
+
+
+def tombstone_in(number: InodeNumber, generation: int, end: int) -> bytes:
+    """Return the key of a tombstone with an end offset."""
+    return tombstone(number, generation << _TOMBSTONE_END_BITS | end)
+
+
+def tombstone_generations(number: InodeNumber) -> bytes:
+    """Return a file's first key of table 5, which lists the generations of its tombstones if there are several."""
+    return tombstone(number, 0)
 
 
 def dead_bytes(number: InodeNumber) -> bytes:

@@ -111,6 +111,13 @@ class TombstoneRecord(msgspec.Struct, frozen=True, array_like=True):
     made: LogIndex  # no later snapshot contains those rows
 
 
+class GenerationsRecord(msgspec.Struct, frozen=True, array_like=True):
+    """Table 5: a file's first row, if a truncation has made some of its tombstones obsolete."""
+
+    changed: LogIndex
+    generations: tuple[tuple[int, int], ...]  # (offset, generation of the tombstones that end after it), ascending
+
+
 class SavedIndexRecord(msgspec.Struct, frozen=True, array_like=True):
     """Table 6: the first row, which tells whether the others list all of table o. Those have only `changed`."""
 
@@ -650,6 +657,7 @@ ENTRY = Format(EntryRecord)
 XATTR = Format(XattrRecord)
 EXTENT = Format(Extent)
 TOMBSTONE = Format(TombstoneRecord)
+GENERATIONS = Format(GenerationsRecord)
 SAVED_INDEX = Format(SavedIndexRecord)
 INLINE = Format(InlineRecord)
 SEGMENT = Format(Segment)

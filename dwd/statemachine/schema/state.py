@@ -65,6 +65,7 @@ from dwd.statemachine.schema.records import (
 from dwd.statemachine.schema.snapshot_table import VERSIONED_TABLES, SnapshotTable
 from dwd.statemachine.schema.space_hints import SpaceHints
 from dwd.statemachine.schema.store import Store
+from dwd.statemachine.schema.tombstone_rows import Generations, current_ranges, generation_at
 from dwd.statemachine.schema.undo import Undo
 
 
@@ -532,11 +533,11 @@ class State:
 
     def may_have_tombstones(self, number: InodeNumber) -> bool:
         """Return False if all rows of a file in table E are live."""
+        if self._assumes_tombstones:
+            return any(self.store.range(*keys.rows_of(b"5", number), 1))
         if self._has_dead_bytes is None:
             self._has_dead_bytes = any(self.store.range(*keys.table(b"7"), 1))
-        return self._assumes_tombstones or (
-            self._has_dead_bytes and self.store.get(keys.dead_bytes(number)) is not None
-        )
+        return self._has_dead_bytes and self.store.get(keys.dead_bytes(number)) is not None
 
     @property
     def has_tombstones(self) -> bool:
@@ -545,8 +546,35 @@ class State:
 
     def next_tombstone(self, number: InodeNumber, offset: int) -> TombstoneRecord | None:
         """Return a file's first tombstone that ends after `offset`, or None."""
-        rows = self.store.range(keys.tombstone(number, offset + 1), keys.rows_of(b"5", number)[1], 1)
-        return next((records.TOMBSTONE.decode(raw) for _, raw in rows), None)
+        return next(self._tombstones(number, offset, 1), None)
+
+    def _tombstones(self, number: InodeNumber, offset: int, limit: int) -> Iterator[TombstoneRecord]:
+        ranges = current_ranges(self.tombstone_generations(number), number, offset)
+        rows = (row for bounds in ranges for row in self.store.range(*bounds, limit))
+        return (records.TOMBSTONE.decode(raw) for _, raw in islice(rows, limit))
+
+    def tombstones_end(self, number: InodeNumber, offset: int, count: int) -> int | None:
+        """Return where the `count`th tombstone of a file after an offset ends, or None if there are fewer."""
+        found = list(self._tombstones(number, offset, count)) if self.may_have_tombstones(number) else []
+        return found[-1].end if len(found) == count else None
+
+    def tombstone_generations(self, number: InodeNumber) -> Generations:
+        """Return the generations of a file's tombstones, other than the first."""
+        raw = self.store.get(keys.tombstone_generations(number))
+        return () if raw is None else records.GENERATIONS.decode(raw).generations
+
+    def supersede_tombstones(self, number: InodeNumber, offset: int) -> bool:
+        """Make the tombstones that end after an offset obsolete. Return False if no generation is left for that."""
+        old = self.tombstone_generations(number)
+        if (generation := generation_at(old, FILE_BYTES_MAX) + 1) == keys.TOMBSTONE_GENERATIONS_END:
+            return False
+        new = records.GenerationsRecord(self.index, (*(kept for kept in old if kept[0] < offset), (offset, generation)))
+        self.put(keys.tombstone_generations(number), records.GENERATIONS.encode(new))
+        return True
+
+    def tombstone_key(self, number: InodeNumber, end: int) -> bytes:
+        """Return the key of a file's current tombstone that ends at an offset."""
+        return keys.tombstone_in(number, generation_at(self.tombstone_generations(number), end), end)
 
     def tombstone_at(self, number: InodeNumber, offset: int) -> TombstoneRecord | None:
         """Return the tombstone that covers the row at an offset, or None."""
@@ -564,7 +592,8 @@ class State:
 
     def put_tombstone(self, number: InodeNumber, start: int, end: int, made: LogIndex) -> None:
         """Store a tombstone. The file must have a row in table 7."""
-        self.put(keys.tombstone(number, end), records.TOMBSTONE.encode(TombstoneRecord(self.index, start, end, made)))
+        tombstone = TombstoneRecord(self.index, start, end, made)
+        self.put(self.tombstone_key(number, end), records.TOMBSTONE.encode(tombstone))
 
     def dead_bytes(self, number: InodeNumber) -> int:
         """Return a file's count in table 7, or 0."""

@@ -101,6 +101,22 @@ def _data(size):
         volume.do(step)
 
 
+def _scattered_writes(size):
+    """Each write splits the tombstone of a truncation, which has not been reaped when the next commands arrive."""
+    volume = LargeVolume(5 * size)
+    number, other = volume.file(b"file"), volume.make(b"other").number
+    volume.ask(c.SetAttributes(number, size=0))
+    offsets = range(6, 5 * size, 6)
+    for offset in offsets:
+        volume.write(number, offset, b"x", inline=True)
+    for offset in offsets:
+        volume.ask(f.Allocate(number, offset, 1, True, False))
+    volume.ask(f.Allocate(number, 0, 5 * size, True, False), f.CloneRange(other, 0, 5 * size, number, 0, default=NONE))
+    volume.ask(c.SetAttributes(number, size=9), c.SetAttributes(number, size=0))
+    while volume.state.has_tombstones:
+        volume.do(c.ReapTombstones((number,)))
+
+
 def _removals(size):
     volume = LargeVolume(size)
     for name in b"abcde":
@@ -193,7 +209,7 @@ def _measure(size):
             patch.setattr(MemoryStore, name, counted(getattr(MemoryStore, name)))
         patch.setattr(MemoryStore, "range", lambda *arguments: map(counted(tuple), scan(*arguments)))
         patch.setattr(apply, "_perform", measured)
-        for scenario in (_data, _removals, _trees, _partitions, _regions):
+        for scenario in (_data, _scattered_writes, _removals, _trees, _partitions, _regions):
             scenario(size)
     return most
 

@@ -26,6 +26,7 @@ from dwd.operations.backup.io.decryption import BackupDecoder, unlock_backup
 from dwd.operations.backup.io.repository import Repository, ShowProgress
 from dwd.operations.backup.io.volume_client import VolumeClient
 from dwd.statemachine.schema import keys, records
+from dwd.statemachine.schema.tombstone_rows import TombstoneDecoder
 from dwd.system.host.key_source import KeySource
 from dwd.wire.admin.protocol import Progress
 
@@ -79,11 +80,12 @@ class ExpectedContent:
         self._sources = sources
         database.executescript(_SCHEMA)
         self._run = database.execute
+        self._tombstones = TombstoneDecoder()
         self.segment_bytes = 0
 
     def load(self, repository: Repository, manifest: Manifest, show: ShowProgress) -> None:
         """Read and verify the whole backup. Raises CorruptStore, and the errors of the target."""
-        self.segment_bytes = 0
+        self.segment_bytes, self._tombstones = 0, TombstoneDecoder()
         for table in ("inodes", "entries", "xattrs", "extents", "tombstones", "segments"):
             self._run(f"DELETE FROM {table}")  # noqa: S608 - constant names
         segments, decoder = 0, unlock_backup(repository, manifest, self._sources)
@@ -121,8 +123,9 @@ class ExpectedContent:
             xattr = (number, keys.xattr_name(key), _digest(records.XATTR.decode(value).value))
             self._run("INSERT INTO xattrs VALUES (?, ?, ?)", xattr)
         elif table == b"5":  # it precedes tables E and I
-            tombstone = records.TOMBSTONE.decode(value)
-            self._run("INSERT INTO tombstones VALUES (?, ?, ?)", (number, tombstone.end, tombstone.start))
+            tombstone = self._tombstones.decode(key, value)
+            bounds = (0, 0) if tombstone is None else (tombstone.end, tombstone.start)  # any row marks an estimate
+            self._run("INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)", (number, *bounds))
         elif table == b"E" and not self._is_dead(number, keys.extent_offset(key)):
             record = records.EXTENT.decode(value)
             extent = (

@@ -121,7 +121,7 @@ def _maintain(volume, rng, model, saved):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_files_and_snapshots_match_a_model_at_every_step_and_all_space_returns(seed):
-    volume, rng, saved, buried = _volume(), random.Random(seed), {}, 0
+    volume, rng, saved, buried, superseded = _volume(), random.Random(seed), {}, 0, 0
     top = volume.make(b"top", DIRECTORY).number
     volume.do(PutQuota(top, 1 << 20, None))
     volume.do(ScanQuota(*volume.state.quotas.by_id))
@@ -130,11 +130,16 @@ def test_files_and_snapshots_match_a_model_at_every_step_and_all_space_returns(s
         _change(volume, rng, model)
         _maintain(volume, rng, model, saved)
         buried += volume.state.has_tombstones
+        superseded += any(map(volume.state.tombstone_generations, model))
+        for number in model:
+            live = tombstones.live_rows(*(volume.store.range(*keys.rows_of(table, number)) for table in (b"E", b"5")))
+            assert [keys.extent_offset(key) for key, _ in live] == list(dict(volume.state.extents(number, 0, 1 << 20)))
         for index, expected in {0: model, **saved}.items():
             view = snapshot_state(volume.state, index) if index else volume.state
             assert {number: _read(view, volume.written, number) for number in model} == expected
         volume.check()
     assert buried > 20
+    assert superseded
     for operation in (c.Unlink(top, b"a"), c.Unlink(top, b"b"), *map(DeleteSnapshot, saved)):
         volume.do(operation)
     while volume.do(c.Reap(tuple(model))).value:
@@ -245,6 +250,7 @@ def test_the_encodings_have_not_changed():
         "ReapTombstones": c.encode_command(c.Command(1, c.ReapTombstones((2,)))),
         "ReviewSavedRows": c.encode_command(c.Command(1, ReviewSavedRows((b"o",), 3, 4))),
         "tombstone": keys.tombstone(2, 8) + records.TOMBSTONE.encode(records.TombstoneRecord(9, 1, 8, 7)),
+        "generations": keys.tombstone_in(2, 1, 8) + records.GENERATIONS.encode(records.GenerationsRecord(9, ((4, 1),))),
         "saved-index": keys.SAVED_INDEX + records.SAVED_INDEX.encode(records.SavedIndexRecord(9, True)),
         "keys": keys.dead_bytes(2) + keys.saved_for(3, b"o"),
     }
