@@ -441,6 +441,7 @@ METADATA_FINDINGS: Final = {
     "wrong-allocation": "An inode's allocated size differs from the sum of its extents",
     "wrong-contents": "A live segment has no contents record, or a garbage segment still has one",
     "wrong-entry-count": "A directory's size differs from its number of entries",
+    "wrong-index": "The index from bricks to segments differs from the segment records",
     "wrong-inline-length": "An inline extent's data differs from its recorded length",
     "wrong-inline-total": "The volume's count of inline bytes is wrong",
     "wrong-inode-total": "The volume's count of inodes is wrong",
