@@ -21,7 +21,7 @@ from dwd.statemachine.schema.outcomes import Done
 from dwd.statemachine.schema.state import State
 from dwd.statemachine.schema.tombstone_rows import TombstoneDecoder
 
-_REAPED_ROWS: Final = 512  # per command; changing this requires a new cluster version
+_REAPED_ROWS: Final = 128  # per command; changing this requires a new cluster version
 
 
 def live_rows(
