@@ -290,8 +290,11 @@ class Healer:
     def deadline_problem(self) -> str:
         """Return by how much the repair would miss its deadline at the measured rate, or ""."""
         tally, now, deadline_s = self._tally, trio.current_time(), self._throttle.deadline_s
-        is_repairable = tally.bytes_left and tally.degraded > tally.blocked + tally.lost
-        if tally.degraded_since is None or not is_repairable or now - tally.started < _MEASURED_S:
+        if (
+            tally.degraded_since is None
+            or not (tally.bytes_left and tally.repairable)
+            or now - tally.started < _MEASURED_S
+        ):
             return ""
         rate, left_s = tally.bytes_per_s(now), tally.degraded_since + deadline_s - now
         if rate * left_s >= tally.bytes_left or (not rate and left_s > 0 and now - tally.started < _ROUND_S):

@@ -82,9 +82,14 @@ class HealingCounters:
     done: int = 0  # repairs and rewritten segments
     degraded_since: float | None = None
 
+    @property
+    def repairable(self) -> int:
+        """The number of degraded segments that are readable and have a target brick."""
+        return max(0, self.degraded - self.blocked - self.lost)
+
     def follow(self, earlier: "HealingCounters") -> None:
         """Continue the measurements of the previous round."""
-        if self.degraded:
+        if self.repairable:  # segments that stay degraded must not use up the deadline of a later repair
             self.degraded_since = self.started if earlier.degraded_since is None else earlier.degraded_since
         if self.bytes_left and earlier.bytes_left:
             seconds = max(0.001, self.started - earlier.started)

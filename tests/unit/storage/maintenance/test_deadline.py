@@ -11,6 +11,7 @@ from dwd.model.protection import Protection
 from dwd.ports import DiskTraffic
 from dwd.storage.bricks.io.directory import BrickDirectory
 from dwd.storage.maintenance.core import disk_budget
+from dwd.storage.maintenance.healing_status import HealingCounters
 from tests.unit.fixtures.storage_node import FOUR_TWO, StorageNode, without_thread
 
 _DEADLINE_S = 10.0
@@ -108,3 +109,14 @@ async def test_a_rate_that_would_miss_the_default_deadline_is_reported(
         await storage.healer.heal()
     assert storage.healer.status().waiting_segments
     assert ("will miss its deadline of 24 h" in storage.healer.deadline_problem()) == is_late
+
+
+@pytest.mark.parametrize(("stuck", "since"), [({"lost": 2}, 90_000), ({"blocked": 2}, 90_000), ({}, 0)])
+def test_the_deadline_counts_from_when_a_repair_became_possible(stuck, since):
+    first, second = (
+        HealingCounters(started=0, degraded=2, **stuck),
+        HealingCounters(started=90_000, degraded=9, **stuck),
+    )
+    first.follow(HealingCounters())
+    second.follow(first)
+    assert second.degraded_since == since
