@@ -61,7 +61,7 @@ class BackgroundThrottle:
         self._sampled_bytes = 0
         self._speed = 0.0
         self._idle_from = float("-inf")
-        self._free_at = float("-inf")
+        self._free_at = self._part_free_at = float("-inf")
         self._bytes = self._operations = 0
 
     @property
@@ -76,21 +76,30 @@ class BackgroundThrottle:
     async def spend(self, length: int, operations: int, *, yields: bool = True, parts: float = 1.0) -> None:
         """Wait until the budget allows `length` bytes of I/O in `operations` operations.
 
-        Unless the work `yields` to file I/O, only the operator's limits apply. They are divided into `parts`.
+        Unless the work `yields` to file I/O, only the operator's limits apply. Work that gets only one of several
+        `parts` of them waits for its part first, so that other work can use the rest.
         """
+        if parts > 1 and (cost := self._cost_s(length, operations, self._ceiling)):
+            start = max(trio.current_time(), self._part_free_at)
+            self._part_free_at = start + cost * parts
+            await trio.sleep_until(start)
         if yields and trio.current_time() - self._checked_at > _STALE_S:
             await self._restart_sampling()
         now = trio.current_time()
         self._sample(now)
-        rate = self._rate(now) if yields else self._ceiling
-        cost = 0.0 if rate is None else length / rate
-        if self.budget.operations_per_s is not None:
-            cost = max(cost, operations * self.sharers() / self.budget.operations_per_s)
+        cost = self._cost_s(length, operations, self._rate(now) if yields else self._ceiling)
         start = max(now, self._free_at) if yields or cost else now
-        self._free_at = max(self._free_at, start + cost * parts)
+        self._free_at = max(self._free_at, start + cost)
         self._bytes += length
         self._operations += operations
         await trio.sleep_until(start)
+
+    def _cost_s(self, length: int, operations: int, bytes_per_s: float | None) -> float:
+        limit = self.budget.operations_per_s
+        return max(
+            0.0 if bytes_per_s is None else length / bytes_per_s,
+            0.0 if limit is None else operations * self.sharers() / limit,
+        )
 
     async def _restart_sampling(self) -> None:
         """Discard stale samples and observe the foreground briefly."""

@@ -175,3 +175,18 @@ async def test_the_foreground_counts_as_idle_only_after_a_second(autojump_clock:
     await trio.sleep(0.4)
     await throttle.spend(0, 1)
     assert throttle.status().bytes_per_s is None
+
+
+async def test_a_scrub_with_a_part_of_the_limit_leaves_the_rest_to_repairs(autojump_clock):
+    throttle, scrubbed = BackgroundThrottle(Budget(bytes_per_s=10 * MIB), Foreground(), sharers=lambda: 1), []
+
+    async def scrub():
+        while True:
+            await throttle.spend(MIB, 1, yields=False, parts=10)
+            scrubbed.append(trio.current_time())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scrub)
+        seconds = await _seconds_for(throttle, 90)
+        nursery.cancel_scope.cancel()
+    assert (seconds, len(scrubbed)) == (pytest.approx(10, abs=0.3), pytest.approx(10, abs=1))
