@@ -235,13 +235,19 @@ class Sweeper:
         await slicer.pause()
         unknown = [shard for shard in unrecorded if shard not in self._leftovers]
         if current.directory and not current.tally.needs_operator:  # in a long pass, fresh deletions would add up
-            unknown = [shard for shard in unknown if not await self._segments.lacks(brick, shard.segment, shard.index)]
+            unknown = [shard for shard in unknown if await self._may_exist(shard)]
         suspect = await self._unknown.suspect({shard.segment for shard in unknown}, current.tally) if unknown else ()
         await self.unreferenced.dispose([s for s in unreferenced if s.segment not in suspect], at_once=current.at_once)
         if current.is_purge:
             await self.unreferenced.dispose([s for s in unreferenced if s.segment in suspect], at_once=True)
         elif not current.tally.needs_operator:
             current.deferred += (shard for shard in unreferenced if shard.segment in suspect)
+
+    async def _may_exist(self, shard: ShardFile) -> bool:
+        try:
+            return not await self._segments.lacks(shard.brick, shard.segment, shard.index)
+        except BrickFault:  # the brick's health has counted it; one unreadable file must not stop the pass
+            return True
 
     async def _pause(self, brick: BrickId, current: _Pass, listed: int) -> None:
         if current.is_purge:  # the operator is waiting for it

@@ -10,8 +10,10 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from dwd.codec.stored_names import shard_file_name
 from dwd.daemon.recovery.recovered_state import RecoveredState
 from dwd.model.cluster_version import BRICK_INDEX
+from dwd.model.errors import BrickFault
 from dwd.model.ids import NO_BRICK, NodeId
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
@@ -348,3 +350,24 @@ async def test_the_healer_learns_of_the_data_that_a_recovery_has_lost(tmp_path, 
     with trio.move_on_after(30):
         await storage.healer.run()
     assert storage.healer.status().lost == 1
+
+
+async def test_an_unreadable_file_without_a_record_does_not_stop_a_long_sweep(tmp_path, monkeypatch, virtual_clock):
+    for name in ("_FIRST_SHARDS", "_STEP_SHARDS"):
+        monkeypatch.setattr(sweep, name, 4)
+    monkeypatch.setattr("dwd.storage.bricks.inventory._BATCH_SHARDS", 2)
+    storage, real = StorageNode(tmp_path, bricks=1, protection=Protection(1, 0)), BrickDirectory.verify_shard
+    numbers = await storage.fill(20, 1000)
+    middle, last, unknown = storage.shard(numbers[12], 0), storage.shard(numbers[-1], 0), numbers[12] + 256
+    shutil.copy(middle, middle.with_name(shard_file_name(unknown, 0).rpartition("/")[2]))
+    unreferenced = shutil.copy(last, last.with_suffix(".7"))
+
+    def verify(brick, segment, index):
+        if segment == unknown:
+            raise BrickFault("Input/output error")
+        return real(brick, segment, index)
+
+    monkeypatch.setattr(BrickDirectory, "verify_shard", verify)
+    with trio.move_on_after(300):
+        await storage.sweeper.run()
+    assert not unreferenced.exists()
