@@ -8,7 +8,7 @@ from contextlib import suppress
 from dwd.model.region import NO_REGION
 from dwd.model.units import GIB
 from dwd.statemachine.schema import region_rows
-from dwd.storage.maintenance import healing, rebalance
+from dwd.storage.maintenance import healing, indexing, rebalance
 from tests.system_simulation.machine.network import NETWORK
 from tests.system_simulation.machine.scheduler import SCHEDULER, Host
 from tests.system_simulation.mounts import Mount
@@ -102,6 +102,8 @@ class Deployment:
         NETWORK.bytes_per_s, NETWORK.buffer_bytes = plan.network_bytes_per_s, plan.buffer_bytes
         if plan.has_short_timers:
             shorten_timers()
+        if plan.counts_as_large:
+            indexing.SMALL_SEGMENTS = 0
         for name, size in zip(("east", "west", "witness"), plan.region_sizes, strict=False):
             region = Region(name, is_encrypted=plan.is_encrypted, settings={"snapshot_entries": plan.snapshot_entries})
             region.is_witness = name == "witness"

@@ -94,6 +94,7 @@ class Plan:
     has_active_active: bool  # a realm in which both regions write
     allows_degraded_writes: bool
     has_short_timers: bool
+    counts_as_large: bool  # bricks are sampled instead of listed, as above 8,192 segments
     snapshot_entries: int  # of the Raft log
     mounts: tuple[tuple[str, ...], ...]  # the options of each, among them "client-only"
     operations_per_s: float  # of all programs together
@@ -141,6 +142,7 @@ def choose(seed: int) -> Plan:
         has_active_active=topology == "regions" and seed % 3 == 2,
         allows_degraded_writes=draw.random() < 0.5,
         has_short_timers=has_short_timers,
+        counts_as_large=random.Random(f"size {seed}").random() < 0.4,
         snapshot_entries=draw.choice((100, 1000, 100_000)),
         mounts=tuple(_mount_options(draw) for _ in range(draw.choice((1, 2, 2, 3, 4)) + (topology == "regions"))),
         operations_per_s=draw.choice((1.0, 2.0, 2.0, 4.0)),
