@@ -18,11 +18,13 @@ from pathlib import Path
 from typing import Final
 
 from dwd.cli.admin_client import open_admin
+from dwd.codec.checkpoint import CheckpointSeal
+from dwd.model.limits import SEGMENT_BYTES_MAX
 from dwd.storage.metastore.checkpoints import find_checkpoints
 from dwd.wire.admin.protocol import Progress
 from dwd.wire.admin.registry import FSCK, VERSION, FsckRequest, VersionRequest
 from scripts.benchmarks.capacity_repair import measure_repair
-from scripts.benchmarks.capacity_volume import FILE_SEGMENTS, LargeNode, create, store_path
+from scripts.benchmarks.capacity_volume import FILE_SEGMENTS, REAL_SEGMENTS, LargeNode, create, store_path
 from scripts.benchmarks.command_line import (
     MIB,
     SCRATCH_HELP,
@@ -140,18 +142,14 @@ class _Steps:
         self.step("recovery from it", self._wait_until_whole)
 
     def checkpoints(self) -> None:
-        """Measure what a checkpoint adds to the bricks after one small change."""
-
-        def files() -> set[Path]:
-            return {path for brick in self._node.bricks for path in brick.glob("checkpoints/*") if path.is_file()}
+        """Measure one copy of the checkpoint that follows a small change."""
 
         def change_and_wait() -> None:
             for number in range(_CHECKPOINTS):
-                before = files()
                 self._node.request("heal set", "--deadline", str(100_000 + number))
                 applied = self._node.values()["log.applied"]
-                _wait(lambda: _newest_checkpoint(self._node) >= applied)  # noqa: B023 - called at once
-                self.rows["checkpoint, MiB"] = sum(path.stat().st_size for path in files() - before) / MIB
+                _wait(lambda: _newest_checkpoint(self._node).applied >= applied)  # noqa: B023 - called at once
+            self.rows["checkpoint, KiB"] = _newest_checkpoint(self._node).length / 1024
 
         self._restart(2)
         self.step("checkpoints", change_and_wait)
@@ -159,14 +157,15 @@ class _Steps:
         self._restart(0)
 
     def truncation(self) -> None:
-        """Truncate the largest file to its first GiB, which has the real shards, and wait for the deletion."""
-        path, live = self._node.mount() / "0", self._segments - min(self._segments, FILE_SEGMENTS) + 128
+        """Cut a tenth of the volume, or at most 1 TiB, from the first file, and wait for its deletion."""
+        path, cut = self._node.mount() / "0", min(self._segments // 10, FILE_SEGMENTS - REAL_SEGMENTS)
 
         def is_deleted() -> bool:
-            return bool(self._node.values()["garbage.segments_removed"] >= self._segments - live)
+            return bool(self._node.values()["garbage.segments_removed"] >= cut)
 
-        self.step("truncate", lambda: os.truncate(path, 1 << 30))
+        self.step("truncate", lambda: os.truncate(path, path.stat().st_size - cut * SEGMENT_BYTES_MAX))
         self.step("its deletion", lambda: _wait(is_deleted))
+        self.rows["deletion, segments/s"] = cut / self.rows.pop("its deletion, s")
 
     def first_repair(self) -> None:
         """Remove a brick for good, and wait for the first rebuilt shard."""
@@ -178,8 +177,8 @@ class _Steps:
         self.step("first repair", lose)
 
 
-def _newest_checkpoint(node: LargeNode) -> int:
-    return max((found.seal.applied for found in find_checkpoints(node.bricks, node.identity)), default=0)
+def _newest_checkpoint(node: LargeNode) -> CheckpointSeal:
+    return find_checkpoints(node.bricks, node.identity)[0].seal
 
 
 def measure_size(root: Path, segments: int, idle_s: int, *, metadata_only: bool) -> _Steps:
@@ -193,9 +192,9 @@ def measure_size(root: Path, segments: int, idle_s: int, *, metadata_only: bool)
         steps.reports(metadata_only=metadata_only)
         steps.outage()
         steps.checkpoints()
-        steps.truncation()
         if not metadata_only:
             steps.step("fsck of metadata", steps.check_metadata)
+        steps.truncation()
         steps.first_repair()
     finally:
         problems = Cluster(root, [node]).end()

@@ -31,7 +31,7 @@ from tests.cluster.machines import Machine
 FILE_SEGMENTS: Final = 1 << 17
 _BRICKS: Final = 8
 _LAYOUTS: Final = list(combinations(map(BrickId, range(1, _BRICKS + 1)), 6))  # used in turn, which balances the bricks
-_REAL_SEGMENTS: Final = 16
+REAL_SEGMENTS: Final = 16
 _SAMPLED_SEGMENTS: Final = 64 * RUN_IDS  # the daemon's samples of the bricks get no further during a run
 _SEGMENTS_PER_LINK_TARGET: Final = 10_000
 _BATCH_ROWS: Final = 100_000
@@ -90,7 +90,7 @@ def _rows(
         number, bricks = segment_id(state.volume.epoch, 1 + position), _LAYOUTS[position % len(_LAYOUTS)]
         paths = (directories[brick - 1] + shard_file_name(number, ShardIndex(i)) for i, brick in enumerate(bricks))
         digest = os.urandom(32)
-        if position < _REAL_SEGMENTS:
+        if position < REAL_SEGMENTS:
             image = build_shards(identity.volume, number, identity.protection, bytearray(os.urandom(length)), length)
             digest = image.digest
             for path, shard in zip(paths, image.shards, strict=True):

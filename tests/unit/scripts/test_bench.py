@@ -40,6 +40,7 @@ NAMES = [
     "sql",
     "external",
     "client_selection",
+    "capacity",
     *ALIASES.values(),
 ]
 SMALL = ["create_s", "write4k_s", "create_write4k_s", "stat_s", "read4k_warm_s", "list_s", "rename_s", "unlink_s"]
