@@ -96,7 +96,12 @@ class _Steps:
         self._node.unmount()
         self._node.stop()
         (self._node.data / "dwd.toml").write_text(f"checkpoint_interval_s = {checkpoint_s}\n", encoding="ascii")
-        self.rows["start, s"] = timed(self._node.serve)
+        self.rows["start, s"] = timed(self._serve)
+
+    def _serve(self) -> None:
+        self._node.serve()  # the socket accepts connections before the daemon answers
+        with open_admin(self._node.data) as connection:
+            connection.call(VERSION, VersionRequest(), lambda _: None)
 
     def start(self, idle_s: int) -> None:
         """Build the index, restart and stay idle."""
