@@ -72,6 +72,10 @@ class BrickThrottle:
         for budget in self._budgets_of(bricks):
             budget.note_transferred(max(length, _OPERATION_BYTES))
 
+    def wait_s(self, brick: BrickId) -> float:
+        """Return the time until a brick's budget allows more work."""
+        return max((budget.wait_s(trio.current_time()) for budget in self._budgets_of([brick])), default=0.0)
+
     def limited_disks(self) -> int:
         """Return the number of disks on which background work is yielding to clients."""
         recent = trio.current_time() - _STALE_SAMPLES * self._interval_s

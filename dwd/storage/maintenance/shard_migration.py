@@ -8,7 +8,7 @@ applies when leadership ends: nothing more is removed here, because the next lea
 shard.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import islice
@@ -30,7 +30,7 @@ from dwd.storage.metadata.metadata import Metadata
 from dwd.storage.segments.rebuilder import Rebuild
 from dwd.storage.segments.segments import Segments
 
-_PER_BRICK: Final = 2  # segments in transfer, for each online brick
+_PER_BRICK: Final = 1.5  # segments in transfer, for each online brick
 _TRANSFERS_MIN: Final = 4
 _TRANSFERS_MAX: Final = 256  # each has a thread on the leader
 _PER_TARGET: Final = 4
@@ -61,13 +61,14 @@ class ShardMigrator:
         self._done = ShardMigrationStatus()
         self._targets = defaultdict[BrickId, trio.Semaphore](lambda: trio.Semaphore(_PER_TARGET))
         self._transfers = 0
+        self._busy = Counter[BrickId]()  # the transfers that use each brick
         self._uncommitted: dict[SegmentId, Rebuild] = {}
         self._committing = trio.Lock()
 
     @asynccontextmanager
     async def pipeline(self) -> AsyncIterator["MigrationPipeline"]:
         """Yield a pipeline whose depth suits the number of bricks, and wait for its migrations at the end."""
-        depth = min(_TRANSFERS_MAX, max(_TRANSFERS_MIN, _PER_BRICK * len(self._segments.bricks)))
+        depth = min(_TRANSFERS_MAX, max(_TRANSFERS_MIN, round(_PER_BRICK * len(self._segments.bricks))))
         async with trio.open_nursery() as nursery:
             yield MigrationPipeline(self, nursery, trio.Semaphore(depth), trio.Semaphore(depth + _COMMITTING_MAX))
 
@@ -78,15 +79,17 @@ class ShardMigrator:
             SegmentLost: too few of its shards are readable.
             NoSpace, BrickFault: a target brick did not accept its shard.
         """
-        await self.admit(rebuild)
-        outcome = await self.perform_admitted(rebuild, lambda: None)
+        outcome = await self.perform_admitted(await self.admit(rebuild), lambda: None)
         if isinstance(outcome, bool):
             return outcome
         raise outcome
 
-    async def admit(self, rebuild: Rebuild) -> None:
-        """Wait until the budgets of all the bricks that a migration uses allow it."""
+    async def admit(self, rebuild: Rebuild) -> Rebuild:
+        """Choose the least busy sources for a migration, and wait until the budgets of all its bricks allow it."""
+        preferred = sorted(rebuild.segment.bricks, key=lambda brick: (self.throttle.wait_s(brick), self._busy[brick]))
+        rebuild = attrs.evolve(rebuild, preferred=tuple(preferred))
         await self.throttle.spend(self._segments.bricks_used(rebuild), rebuild.shard_length, margin=rebuild.margin)
+        return rebuild
 
     async def perform_admitted(self, rebuild: Rebuild, on_transferred: Callable[[], None]) -> MigrationOutcome:
         """Migrate a segment's shards. `on_transferred` is called once the disks have done their part."""
@@ -110,7 +113,9 @@ class ShardMigrator:
         return segment is not None and segment.bricks == planned.segment.bricks
 
     async def _transfer(self, rebuild: Rebuild) -> int:
+        used = Counter(self._segments.bricks_used(rebuild))
         self._transfers += 1
+        self._busy += used
         try:
             async with AsyncExitStack() as slots:
                 for target in sorted(rebuild.targets.values()):
@@ -118,7 +123,8 @@ class ShardMigrator:
                 written = await self._segments.rebuild(rebuild)
         finally:
             self._transfers -= 1
-        self.throttle.note_transferred(self._segments.bricks_used(rebuild), rebuild.shard_length)
+            self._busy -= used
+        self.throttle.note_transferred(list(used.elements()), rebuild.shard_length)
         return written
 
     async def _finish(self, rebuild: Rebuild) -> bool:
@@ -177,8 +183,7 @@ class MigrationPipeline:
         """Start a migration as soon as there is room and budget for it."""
         await self._unfinished.acquire()
         await self._transfers.acquire()
-        await self._migrator.admit(rebuild)
-        self._nursery.start_soon(self._perform, rebuild, on_done)
+        self._nursery.start_soon(self._perform, await self._migrator.admit(rebuild), on_done)
 
     async def _perform(self, rebuild: Rebuild, on_done: Callable[[MigrationOutcome], None]) -> None:
         on_done(await self._migrator.perform_admitted(rebuild, self._transfers.release))

@@ -31,7 +31,7 @@ from dwd.storage.segments.reader import SegmentReader, lost
 from dwd.storage.segments.shard_builder import ShardBuilder, Source, shard_image
 from dwd.system.runtime.pausable_timeout import allowing
 
-_QUICK_S_MAX: Final = 10.0  # for reading the sources in turn; then they are read in parallel, with hedging
+_QUICK_S_MAX: Final = 10.0  # for the fast path; then the sources are read with hedging
 _BUILDS_MAX: Final = 8  # in this process at once; each has a segment in memory
 _PREPARED: Final[ShardImage] = b"", memoryview(b"")  # stands for an image that the target's node has
 _WRITE_S_MAX: Final = 60.0  # timeout for all shards of one segment; only background work waits for it
@@ -44,6 +44,7 @@ class Rebuild:
     segment: Segment
     targets: Mapping[ShardIndex, BrickId]
     margin: int | None = None  # the redundancy that is left; None for a move of intact shards
+    preferred: tuple[BrickId, ...] = ()  # the segment's bricks, the best source first; by default, in shard order
 
     @property
     def id(self) -> SegmentId:
@@ -131,9 +132,8 @@ class Rebuilder:
             for index, number in enumerate(segment.bricks)
             if (brick := self._bricks.find(number)) is not None and targets.get(ShardIndex(index)) != number
         }
-        turn = segment.id % max(1, len(online))  # so that parity shards take their share of the reads
-        rotated = [*online.values(), *online.values()][turn : turn + len(online)]
-        others = sorted(rotated, key=lambda source: self._bricks.is_suspect(source.brick.id))[:k]
+        rank = (rebuild.preferred or segment.bricks).index
+        others = sorted(online.values(), key=lambda s: (self._bricks.is_suspect(s.brick.id), rank(s.brick.id)))[:k]
         is_decodable = len(others) == k and not self._bricks.is_suspect(others[-1].brick.id)
 
         def of(index: ShardIndex) -> list[Source]:
@@ -170,7 +170,7 @@ class Rebuilder:
     async def _make_quickly(
         self, segment: Segment, sources: Mapping[ShardIndex, list[Source]]
     ) -> dict[ShardIndex, ShardImage] | None:
-        """Build shards in one thread, because handoffs cost more than decoding. Return None on any problem."""
+        """Build shards outside the event loop, because handoffs cost more than decoding. Return None on any problem."""
         copied = [found[0] for index, found in sources.items() if found[0].index == index]
         computed = sorted(sources.keys() - {source.index for source in copied})
         builder = ShardBuilder(self._volume, segment, copied, computed, sources[computed[0]] if computed else [])

@@ -1,5 +1,6 @@
 """Healing against a deadline, on real brick directories with an autojump clock."""
 
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -95,7 +96,7 @@ async def test_a_busy_disk_does_not_slow_work_on_other_disks(tmp_path, monkeypat
         for _ in range(10):
             await storage.brick_throttle.spend(bricks, 50_000)
         seconds.append(trio.current_time() - began)
-    assert seconds == [0, pytest.approx(8, abs=1.5)]
+    assert seconds == [0, pytest.approx(14, abs=1.5)]  # at a third of 100 KB/s
     assert storage.brick_throttle.limited_disks() == 1
 
 
@@ -120,3 +121,14 @@ def test_the_deadline_counts_from_when_a_repair_became_possible(stuck, since):
     first.follow(HealingCounters())
     second.follow(first)
     assert second.degraded_since == since
+
+
+async def test_a_repair_avoids_a_busy_source_if_enough_others_remain(tmp_path, monkeypatch, mock_clock):
+    storage = await _loaded_node(tmp_path, monkeypatch, mock_clock, is_busy=lambda brick: brick == 2)
+    reads, real = Counter(), BrickDirectory.read_into
+    monkeypatch.setattr(
+        BrickDirectory, "read_into", lambda brick, *rest: (reads.update([brick.id]), real(brick, *rest))
+    )
+    await storage.healer.heal()
+    assert storage.healer.status().state == "whole"
+    assert 2 * reads.pop(2, 0) < min(reads.values())

@@ -1,6 +1,7 @@
 """The fast path of shard rebuilding, and the conditions that fall back to the slow path."""
 
 import random
+import threading
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from dwd.model.ids import BrickId, SegmentId, ShardIndex
 from dwd.model.limits import BLOCK_BYTES
 from dwd.model.protection import Protection
 from dwd.model.segment import Segment
-from dwd.storage.segments import rebuilder
+from dwd.storage.segments import rebuilder, shard_builder
 from dwd.storage.segments.rebuilder import Rebuild
 from dwd.storage.segments.segments import Segments, new_buffer
 from tests.harness.virtual_time import Gate
@@ -173,3 +174,23 @@ async def test_a_write_to_a_hung_target_times_out(
 def shards_of(made: dict[int, FaultyBrick], number: BrickId) -> set[tuple[SegmentId, ShardIndex]]:
     """Return the shards on a brick."""
     return set(made[number].list_shards())
+
+
+async def test_the_sources_of_a_large_shard_are_read_at_once(tmp_path, monkeypatch):
+    segments, _, stored = await make_degraded_segments(tmp_path)
+    monkeypatch.setattr(shard_builder, "_PARALLEL_BYTES_MIN", LENGTH // 4)
+    monkeypatch.delattr(rebuilder.Rebuilder, "_make")
+    together, real = threading.Barrier(4, timeout=5), FaultyBrick.read_into
+    monkeypatch.setattr(FaultyBrick, "read_into", lambda *arguments: (together.wait(), real(*arguments)))
+    assert await segments.rebuild(in_place(stored[0])) == 1
+    assert await segments.verify(stored[0]) == []
+
+
+async def test_a_damaged_source_among_parallel_reads_is_replaced(tmp_path, monkeypatch):
+    segments, _, stored = await make_degraded_segments(tmp_path)
+    monkeypatch.setattr(shard_builder, "_PARALLEL_BYTES_MIN", 0)
+    segment = stored[1]
+    path = tmp_path / str(segment.bricks[2]) / "shards" / "0a" / f"{segment.id:016x}.2"
+    path.write_bytes(path.read_bytes()[:-1])
+    assert await segments.rebuild(in_place(segment)) == 1
+    assert [index for index, _ in await segments.verify(segment)] == [2]
