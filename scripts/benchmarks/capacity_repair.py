@@ -1,5 +1,6 @@
 """The repair of one lost disk in a 4+2 cluster whose disks are throttled, alone and beside reading clients."""
 
+import math
 import os
 import threading
 import time
@@ -8,9 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from scripts.benchmarks.command_line import DROP_CACHES, MIB
+from scripts.benchmarks.cores import used
+from scripts.benchmarks.partitions import cpu_seconds
 from scripts.benchmarks.throttled_disks import set_rate, throttled_disks
 from tests.cluster.machines import Cluster, Machine
 from tests.cluster.racks import online_bricks
@@ -21,7 +24,9 @@ _DISKS: Final = 2  # per node
 _FILE_MIB: Final = 64
 _FILL_S: Final = 50  # a disk holds what it could read in this time
 _SOURCES: Final = 4  # shards read for each one that is rebuilt
+_SHARD_MIB: Final = 2
 _WARMUP_S: Final = 4.0
+_IDLE_S: Final = 4.0
 _BASELINE_S: Final = 15.0
 _WINDOW_S_MAX: Final = 30.0
 _MEASURED_FRACTION: Final = 0.85  # of the lost data; at the end, too few repairs remain to use all disks
@@ -66,25 +71,73 @@ def _reading(files: list[Path], streams: int) -> Iterator[list[int]]:
             reader.result()
 
 
-def _lose_and_measure(cluster: Cluster, read: list[int]) -> tuple[float, float]:
-    """Remove the last brick, and return the rates of the repair and of the clients in MiB/s."""
-    node, leader = cluster.machines[-1], cluster.leader()
-    assert leader is not None
-    brick = next(row for row in node.request("brick ls")["bricks"] if row["path"] == str(node.bricks[-1]))
+class _Counters(NamedTuple):
+    """Totals, or their growth per second."""
 
-    def sample() -> tuple[float, float, float]:
+    seconds: float
+    rebuilt_mib: float
+    read_mib: float  # by the clients
+    leader_loop_s: float
+    daemons_s: float
+
+
+class _Observer:
+    """The measurements on a filled cluster."""
+
+    def __init__(self, cluster: Cluster, read: list[int]) -> None:
+        leader = cluster.leader()
+        assert leader is not None
+        self._leader, self._leader_pid, self._read = leader, leader.pid, read
+        self._pids, self._node = [machine.pid for machine in cluster.machines], cluster.machines[-1]
+        rows = self._node.request("brick ls")["bricks"]
+        self._brick = next(row for row in rows if row["path"] == str(self._node.bricks[-1]))
+
+    def _sample(self) -> _Counters:
         time.sleep(_POLL_S)
-        return time.monotonic(), leader.values()["segments.bytes_rebuilt"], sum(read)
+        rebuilt, loop = self._leader.values()["segments.bytes_rebuilt"], used(self._leader_pid).loop
+        return _Counters(time.monotonic(), rebuilt / MIB, sum(self._read) / MIB, loop, cpu_seconds(self._pids))
 
-    before = sample()[1]
-    node.request("brick remove", brick["id"], "--force", "--yes")
-    time.sleep(_WARMUP_S)
-    first = last = sample()
-    while last is first or (
-        last[1] - before < _MEASURED_FRACTION * brick["held"] and last[0] - first[0] < _WINDOW_S_MAX
-    ):
-        last = sample()
-    return (last[1] - first[1]) / (last[0] - first[0]) / MIB, (last[2] - first[2]) / (last[0] - first[0]) / MIB
+    def rates(self, seconds: float, rebuilt_mib: float = math.inf) -> _Counters:
+        """Wait for the rates to settle. Then measure them for some time, or until this much has been rebuilt."""
+        time.sleep(_WARMUP_S)
+        first, last = self._sample(), self._sample()
+        while last.seconds - first.seconds < seconds and last.rebuilt_mib < rebuilt_mib:
+            last = self._sample()
+        elapsed = last.seconds - first.seconds
+        return _Counters(*((end - start) / elapsed for start, end in zip(first, last, strict=True)))
+
+    def unplug(self) -> None:
+        """Take the last brick offline, which starts no repair yet."""
+        path, online = self._node.bricks[-1], online_bricks(self._leader)
+        path.rename(path.with_name("unplugged"))
+        wait_until(lambda: online_bricks(self._leader) < online, "the brick is offline")
+
+    def repair(self) -> _Counters:
+        """Remove that brick, and return the rates during its repair."""
+        end = self._sample().rebuilt_mib + _MEASURED_FRACTION * self._brick["held"] / MIB
+        self._node.request("brick remove", self._brick["id"], "--force", "--yes")
+        return self.rates(_WINDOW_S_MAX, end)
+
+
+def _rows(observer: _Observer, disks_mib_per_s: float, *, is_loaded: bool) -> dict[str, float]:
+    healthy = observer.rates(_BASELINE_S) if is_loaded else None
+    observer.unplug()
+    offline, repair = observer.rates(_BASELINE_S if is_loaded else _IDLE_S), observer.repair()
+    rate, share = repair.rebuilt_mib, 100 * _SOURCES * repair.rebuilt_mib / disks_mib_per_s
+    if healthy is None:
+        return {
+            "repair, MiB/s": rate,
+            "repair, % of disks": share,
+            "leader's loop, ms/shard": 1000 * (repair.leader_loop_s - offline.leader_loop_s) * _SHARD_MIB / rate,
+            "all daemons, ms/shard": 1000 * (repair.daemons_s - offline.daemons_s) * _SHARD_MIB / rate,
+        }
+    return {
+        "loaded repair, MiB/s": rate,
+        "loaded, % of disks": share,
+        "clients, MiB/s": healthy.read_mib,
+        "disk offline, MiB/s": offline.read_mib,
+        "during repair, MiB/s": repair.read_mib,
+    }
 
 
 def measure_repair(root: Path, nodes: int, disk_mib_per_s: int, *, is_loaded: bool) -> dict[str, float]:
@@ -107,19 +160,11 @@ def measure_repair(root: Path, nodes: int, disk_mib_per_s: int, *, is_loaded: bo
             for disk in disks:
                 set_rate(disk, disk_mib_per_s * MIB)
             with _reading(files, nodes * is_loaded) as read:
-                time.sleep(_WARMUP_S)
-                before = sum(read)
-                time.sleep(_BASELINE_S * is_loaded)
-                alone = (sum(read) - before) / _BASELINE_S / MIB
-                repair, clients = _lose_and_measure(cluster, read)
+                rows = _rows(_Observer(cluster, read), (count - 1) * disk_mib_per_s, is_loaded=is_loaded)
         finally:
             for disk in disks:
                 set_rate(disk, 0)
             problems = cluster.end()
     if problems:
         raise SystemExit("\n".join(problems))
-    share = 100 * _SOURCES * repair / ((count - 1) * disk_mib_per_s)
-    if not is_loaded:
-        return {"repair, MiB/s": repair, "repair, % of disks": share}
-    loaded = {"loaded repair, MiB/s": repair, "loaded, % of disks": share}
-    return loaded | {"clients alone, MiB/s": alone, "clients keep, %": 100 * clients / alone}
+    return rows
