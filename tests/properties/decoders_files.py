@@ -142,7 +142,7 @@ def tables(seeds: tuple[bytes, ...]) -> list[Decoder]:
 
 def _example(module: ModuleType, name: str) -> tuple[bytes, ...]:
     """Return an example row for a table that has none in the golden files."""
-    if module in (records, outbox, retention_rows):
+    if module in (records, outbox, retention_rows) and name != "GENERATIONS":
         return ()
     irregular_names = {"LOST": "LostUpdates", "PUT_OFF": "DeferredCopy"}
     return (encoded(getattr(module, f"{irregular_names.get(name, name.title().replace('_', ''))}Record")),)
