@@ -60,8 +60,9 @@ async def test_reactivating_a_brick_stops_its_drain(tmp_path: Path, monkeypatch:
     before = _shards_on(storage, 3)
     storage.stand(3, BrickAdminState.DRAINING)
 
-    async def reactivate(_: object) -> None:
+    async def reactivate(rebuild):
         storage.stand(3, BrickAdminState.ACTIVE)
+        return rebuild
 
     monkeypatch.setattr(storage.migration, "admit", reactivate)
     await storage.rebalancer.drain()
